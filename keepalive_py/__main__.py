@@ -11,7 +11,7 @@ def run() -> None:
 
     The garbage collector and the cleanup of the interpreter would only visit objects that are needed until
     the end. That would be a quarter of the CPU time of `-t`."""
-    gc.disable()  # the daemon enables it when it has read its configuration (`daemon/gc_control.py`)
+    gc.disable()  # the daemon enables it when it has read its configuration (`system/gc_control.py`)
     from keepalive_py.cli.daemon import main
 
     status = main()

@@ -11,7 +11,6 @@ from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.version import NAME, running_on
 from keepalive_py.config.model import GlobalDefs
-from keepalive_py.daemon.gc_control import gc_frozen_after
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.history import load_at_start
@@ -21,6 +20,7 @@ from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, f
 from keepalive_py.kernel import namespaces
 from keepalive_py.system import log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
+from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier

@@ -27,7 +27,6 @@ from keepalive_py.control.service import ControlService
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components, create_components
 from keepalive_py.daemon.control_backend import ControlBackend
-from keepalive_py.daemon.gc_control import gc_frozen_after
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -54,6 +53,7 @@ from keepalive_py.probing.ring import open_ring
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log, upgrade
+from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import cancel_and_wait

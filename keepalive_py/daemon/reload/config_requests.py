@@ -8,13 +8,13 @@ from typing import Any, Final
 from keepalive_py.config.redact import redact
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
-from keepalive_py.daemon.gc_control import loading_config
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
     rejection_reason,
     removal_limit_exceeded,
 )
 from keepalive_py.daemon.reload.reloader import MAX_SHOWN, Reloader
+from keepalive_py.system.gc_control import loading_config
 
 __all__ = ["ConfigRequests"]
 

@@ -13,7 +13,6 @@ from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components
-from keepalive_py.daemon.gc_control import loading_config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory, Load, load_generation
@@ -32,6 +31,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.system import log, log_setup
+from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.systemd import ServiceNotifier
 
 __all__ = ["MAX_SHOWN", "RejectedReload", "Reloader"]

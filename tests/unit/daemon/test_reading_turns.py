@@ -6,7 +6,7 @@ import gc
 import sys
 from contextlib import ExitStack
 
-from keepalive_py.daemon.gc_control import loading_config
+from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.switch_interval import SHORT_INTERVAL, short_switch_interval
 
 

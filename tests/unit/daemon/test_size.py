@@ -15,7 +15,7 @@ TURN_LIMIT = 0.25  # seconds of CPU; some 20 ms where the machine is idle
 PROGRAM = """
 import asyncio, json, os, selectors, sys, time
 from pathlib import Path
-from keepalive_py.daemon.gc_control import gc_frozen_after, loading_config
+from keepalive_py.system.gc_control import gc_frozen_after, loading_config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.status import dump

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.daemon.gc_control import THAW_INTERVAL, gc_frozen_after
+from keepalive_py.system.gc_control import THAW_INTERVAL, gc_frozen_after
 
 
 class Request:
