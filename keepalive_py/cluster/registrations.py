@@ -1,14 +1,18 @@
 """Real servers that registered themselves, for the configuration of the nodes.
 
-The key is `servers/POOL/ADDRESS:PORT`, usually with a lease. The value is a JSON object with any fields, such
-as `weight`. The state directory gets a file for each pool, which a virtual server can include, and one with
-all fields, which templates see as `registered.POOL`. The order of the servers is the same on all nodes.
+The key is `servers/POOL/ADDRESS:PORT`, usually with a lease. The value is a JSON object with simple fields,
+such as `weight`. The state directory gets a file for each pool, which a virtual server can include, and one
+with all fields, which templates see as `registered.POOL`. The order of the servers is the same on all nodes.
+
+Key and value become a part of a configuration, which can run scripts as root. So each text has to be one word
+without any character that has a meaning there.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -20,7 +24,7 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["SERVERS", "Registrations"]
+__all__ = ["SERVERS", "Registrations", "parse_server"]
 
 SERVERS: Final = "servers/"  # prefix of the keys
 GATHER_TIME: Final = 0.3  # seconds in which several changes become one reload
@@ -29,6 +33,8 @@ MISSING_TIME: Final = 30.0  # seconds
 
 INCLUDED: Final = "registered"  # directory of the files that a virtual server can include
 MAX_WEIGHT: Final = 65535
+MAX_PORT: Final = 65535
+WORD: Final = re.compile(r"[\w.:/+=,-]+", re.ASCII)
 BLOCK: Final = """\
 real_server {address} {port} {{
     weight {weight}
@@ -115,14 +121,27 @@ def format_server(name: str, text: str | None) -> str | None:
     if text is None:
         return None
     pool, _, endpoint = name.partition("/")
-    address, _, port = endpoint.rpartition(":")
     try:
-        value = json.loads(text or "{}")
-        server = {"address": str(parse_address(address.strip("[]"))), "port": int(port)}
-        return json.dumps({**value, **server}) if NAME.fullmatch(pool) else None
-    except (TypeError, ValueError, RecursionError):
-        log.warn_ratelimited(f"Cluster: {SERVERS}{name} is not a real server, ignoring it")
+        server, fields = parse_server(endpoint), {**json.loads(text or "{}")}
+        if not NAME.fullmatch(pool):
+            raise ValueError("the name of its pool is invalid")
+        if not all(WORD.fullmatch(f"{field}={value}") for field, value in fields.items()):
+            raise ValueError("each field must be a number or a word")
+    except (TypeError, ValueError, RecursionError) as error:
+        log.warn_ratelimited(f"Cluster: ignoring the registration {SERVERS}{name}: {error}")
         return None
+    weight = fields.get("weight")  # an invalid one must not prevent a reload
+    weight = weight if type(weight) is int and 0 <= weight <= MAX_WEIGHT else 1
+    return json.dumps({**fields, "address": str(server.address), "port": server.port, "weight": weight})
+
+
+def parse_server(text: str) -> Endpoint:
+    """Parse ADDRESS:PORT. Raises ValueError."""
+    address, _, port = text.rpartition(":")
+    # Python accepts any text as the zone of an IPv6 address, behind `%`.
+    if "%" in address or not 0 < int(port) <= MAX_PORT:
+        raise ValueError("not an address with a port")
+    return Endpoint(parse_address(address.strip("[]")), int(port))
 
 
 def save_pools(state: StateDirectory, servers: Mapping[str, str]) -> bool:
@@ -142,8 +161,5 @@ def save_pools(state: StateDirectory, servers: Mapping[str, str]) -> bool:
 
 
 def format_block(text: str) -> str:
-    """Return the `real_server` block of a server. An invalid weight is 1: it must not prevent a reload."""
-    server = json.loads(text)
-    weight = server.get("weight")
-    weight = weight if type(weight) is int and 0 <= weight <= MAX_WEIGHT else 1
-    return BLOCK.format(address=server["address"], port=server["port"], weight=weight)
+    """Return the `real_server` block of a server."""
+    return BLOCK.format_map(json.loads(text))

@@ -13,9 +13,9 @@ from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import PREFIX
-from keepalive_py.cluster.registrations import SERVERS
+from keepalive_py.cluster.registrations import SERVERS, parse_server
 from keepalive_py.config.blocks.cluster import NAME, Cluster
-from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.net import Endpoint
 
 RENEWALS_PER_LEASE = 3
 
@@ -57,9 +57,8 @@ def pool(text: str) -> str:
 
 
 def endpoint(text: str) -> Endpoint:
-    address, _, port = text.rpartition(":")
     try:
-        return Endpoint(parse_address(address.strip("[]")), int(port))
+        return parse_server(text)
     except ValueError:
         raise argparse.ArgumentTypeError(f"`{text}` is not an address with a port") from None
 

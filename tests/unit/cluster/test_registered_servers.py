@@ -28,9 +28,25 @@ def test_a_key_that_names_no_server_is_ignored(name: str) -> None:
     assert format_server(name, "{}") is None
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("web/[::1%x 80 {\n notify_up reboot\n }\n real_server ::2]:80", "{}"),
+        ("web/10.0.0.1:99999", "{}"),
+        ("web/10.0.0.1:-1", "{}"),
+        ("web/10.0.0.1:80", r'{"weight": "1\n notify_up reboot"}'),
+        ("web/10.0.0.1:80", '{"host": "${SECRET}"}'),
+        ("web/10.0.0.1:80", '{"hosts": ["a }"]}'),
+        ("web/10.0.0.1:80", "[1]"),
+    ],
+)
+def test_a_registration_cannot_write_other_lines_of_a_configuration(name: str, value: str) -> None:
+    assert format_server(name, value) is None
+
+
 def test_the_key_decides_the_address() -> None:
     text = format_server("web/[2001:db8::1]:80", '{"address": "::", "zone": "a"}')
-    assert text == '{"address": "2001:db8::1", "zone": "a", "port": 80}'
+    assert text == '{"address": "2001:db8::1", "zone": "a", "port": 80, "weight": 1}'
 
 
 async def test_servers_are_sorted_and_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,10 +73,8 @@ async def test_servers_are_sorted_and_saved(tmp_path: Path, monkeypatch: pytest.
 
 def test_a_virtual_server_can_include_a_pool(tmp_path: Path) -> None:
     state = StateDirectory(str(tmp_path))
-    servers = {
-        "web/10.0.0.1:80": '{"weight": 5, "address": "10.0.0.1", "port": 80}',
-        "web/10.0.0.2:80": '{"weight": "} evil", "address": "10.0.0.2", "port": 80}',
-    }
+    values = {"web/10.0.0.1:80": '{"weight": 5}', "web/10.0.0.2:80": '{"weight": "heavy"}'}
+    servers = {name: str(format_server(name, value)) for name, value in values.items()}
     file = tmp_path / "registered" / "web.conf"
     text = f"virtual_server 192.0.2.1 80 {{\n lb_kind DR\n lb_algo wrr\n protocol TCP\n include {file}\n}}\n"
     save_pools(state, servers)
