@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import time
 from collections.abc import Mapping
 from typing import Final, Protocol
@@ -13,6 +12,7 @@ from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Snapshot
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.cluster.presence import Presence
 from keepalive_py.system import log
+from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["Follower", "Part"]
@@ -81,8 +81,9 @@ class Follower:
 
     async def _load(self) -> int:
         """Read and apply all keys, and return their revision."""
-        gc.disable()  # it would visit the items of 100,000 servers again and again, for 40 ms each time
-        try:
+        await self._client.read(REPAIR_KEY)  # fails while etcd is lost, and nothing must be frozen then
+        # The collector would visit the items of 100,000 servers again and again, for 40 ms each time.
+        with gc_frozen_after():
             snapshot = await self._read()
             groups = await group_by_prefix(snapshot.items)
             await self._apply(groups, is_complete=True)
@@ -90,9 +91,6 @@ class Follower:
             for items in (snapshot.items, *groups.values()):
                 await clear(items)
             return snapshot.revision
-        finally:
-            gc.freeze()
-            gc.enable()
 
     async def _read(self) -> Snapshot:
         snapshot = await self._client.read()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import time
 from collections.abc import Mapping
@@ -10,6 +12,8 @@ from typing import Final
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item, parse_record
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
 
@@ -17,6 +21,7 @@ MAINTENANCE: Final = "maintenance"  # the key
 LEASE_SLACK: Final = 5.0  # seconds from the end of an outage until etcd deletes its key
 DRAINED: Final = "drained"  # an action that a restart does not end
 MAX_ATTEMPTS: Final = 5
+RETRY_INTERVAL: Final = 1.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +49,7 @@ class MaintenanceLock:
     def __init__(self, node: str) -> None:
         self.outage: Outage | None = None
         self._node = node
+        self._release: asyncio.Task[None] | None = None  # while it waits for etcd
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         item = items.get("")
@@ -68,6 +74,7 @@ class MaintenanceLock:
         try:
             for _ in range(MAX_ATTEMPTS):
                 item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE, Item(None, 0))
+                await self.cancel_release()
                 if not force:
                     self.check_free(parse_outage(item))
                 lease = NO_LEASE
@@ -81,9 +88,28 @@ class MaintenanceLock:
                 raise unavailable(
                     f"cannot ask etcd whether another node is out of service: {error}", "force it if none is"
                 ) from None
+            await self.cancel_release()
 
     async def release(self, client: EtcdClient) -> None:
-        """End the outage of this node. Raises EtcdError."""
+        """End the outage of this node, now or when etcd answers again."""
+        await self.cancel_release()
+        try:
+            await self._delete(client)
+        except EtcdError as error:
+            log.warning(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
+            self._release = asyncio.create_task(self._delete_later(client), name="maintenance lock")
+
+    async def cancel_release(self) -> None:
+        if self._release is not None:
+            await cancel_and_wait([self._release])
+
+    async def _delete_later(self, client: EtcdClient) -> None:
+        while True:
+            await asyncio.sleep(RETRY_INTERVAL)
+            with contextlib.suppress(EtcdError):
+                return await self._delete(client)
+
+    async def _delete(self, client: EtcdClient) -> None:
         item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE)
         present = parse_outage(item)
         if item is not None and present is not None and present.node == self._node:

@@ -105,6 +105,7 @@ class Membership:
         """Leave the cluster. `is_stop`: the node takes no more traffic, until it is started again."""
         self._registrations.close()
         await cancel_and_wait(self._tasks)
+        await self._lock.cancel_release()
         outage = self._lock.outage
         if is_stop and outage is not None and outage.node != self.node:
             log.warning(f"Cluster: this node stops although {outage}")
@@ -208,8 +209,7 @@ class Membership:
 
     async def end_outage(self) -> None:
         """Release the maintenance lock, if this node has it."""
-        with contextlib.suppress(EtcdError):
-            await self._lock.release(self._client)
+        await self._lock.release(self._client)
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the `config_file` of this node for all nodes."""

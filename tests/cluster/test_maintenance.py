@@ -86,3 +86,13 @@ async def test_a_stopped_node_counts_until_it_is_back(nodes: Nodes) -> None:
     assert "lvs1" not in second.membership.status()["nodes"]
     await nodes.start("lvs1")
     await until(lambda: second.membership.status()["maintenance"] is None)
+
+
+async def test_an_undrain_without_etcd_frees_the_lock_later(nodes: Nodes, etcd: Etcd) -> None:
+    first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
+    assert await first.ctl("drain", "--node") == 0
+    await until(lambda: second.membership.status()["maintenance"] is not None)
+    etcd.stop()
+    assert await first.ctl("undrain", "--node") == 0
+    etcd.start()
+    await until(lambda: second.membership.status()["maintenance"] is None)
