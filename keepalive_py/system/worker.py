@@ -147,7 +147,14 @@ class WorkerProcess:
         self._closed = asyncio.Event()
 
     async def start(self) -> None:
-        """Start the process and call `on_start`. Raises OSError."""
+        """Start the process and call `on_start`. If that fails, log it and try again later."""
+        try:
+            await self._spawn()
+        except OSError as error:
+            log.logger.error(f"Cannot start {self.title}: {error.strerror}; retrying", kind="worker")
+            self._restart = asyncio.get_running_loop().create_task(self._start_later(), name=self.title)
+
+    async def _spawn(self) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
             try:
@@ -209,15 +216,13 @@ class WorkerProcess:
         reason = signal.strsignal(-status) if status < 0 else f"exit status {status}"
         again = f"in {self._delay:g} s" if self._delay else "now"
         log.logger.error(f"{self.title} ended ({reason}): starting it again {again}", kind="worker")
-        while True:
-            await asyncio.sleep(self._delay)
-            self._delay = min(max(self._delay * 2, 0.5), MAX_RESTART_DELAY)
-            self.restarts += 1
-            try:
-                await self.start()
-                return
-            except OSError as error:
-                log.logger.error(f"Cannot start {self.title}: {error.strerror}", kind="worker")
+        await self._start_later()
+
+    async def _start_later(self) -> None:
+        await asyncio.sleep(self._delay)
+        self._delay = min(max(self._delay * 2, 0.5), MAX_RESTART_DELAY)
+        self.restarts += 1
+        await self.start()
 
 
 IGNORED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)

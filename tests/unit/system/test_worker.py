@@ -79,6 +79,18 @@ async def test_messages_and_log_lines_arrive_and_a_crash_is_repaired() -> None:
     assert lines[-1]["event"] == "worker stops"
 
 
+async def test_a_first_start_that_fails_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    received: list[Any] = []
+    echo = WorkerProcess("Echo", "echo_worker", received.append, lambda: echo.send(1))
+    with monkeypatch.context() as patch, capture_logs() as lines:
+        patch.setattr("sys.executable", "/missing")
+        await echo.start()
+    assert lines[0]["event"] == "Cannot start Echo: No such file or directory; retrying"
+    await wait_for(lambda: received)
+    echo.send("stop")
+    await echo.stop()
+
+
 @dataclass(frozen=True)
 class Value:
     number: int
