@@ -131,13 +131,8 @@ class SessionReplicator(Component):
         elif self._worker is not None:
             self._worker.send(settings)
         else:
-            self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._send_settings)
-            try:
-                await self._worker.start()
-            except OSError as error:
-                log.warning(f"Session replication cannot start: {error.strerror}; retrying at a reload")
-                self._worker = self._settings = None
-                return
+            self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._on_start)
+            await self._worker.start()
             await self._wait_for_copies(block.start_timeout)
             await self._change_interface(Rtnetlink.ensure_dummy)
 
@@ -176,8 +171,9 @@ class SessionReplicator(Component):
         except (KeepaliveError, OSError) as error:
             log.warning(f"Session replication: {error}")
 
-    def _send_settings(self) -> None:
+    def _on_start(self) -> None:
         assert self._worker is not None
+        self._status = Status()  # that of a process that crashed would allow a stop
         self._worker.send(self._settings)
 
     def _on_status(self, status: Status) -> None:
@@ -192,6 +188,7 @@ class SessionReplicator(Component):
         status = self._status
         return {
             "node": self._settings.own,
+            "pid": None if self._worker is None else self._worker.pid,
             "buddy": status.buddy or None,
             "can_stop": status.is_copied,
             "members": {address: asdict(peer) for address, peer in status.peers.items()},

@@ -120,7 +120,7 @@ class Peer:
                 self.is_connected, self.delay = False, None
                 delay = 0.0
                 log.warning(f"Session replication: lost {self.address} ({self.error}); connecting again")
-            self._on_change()
+                self._on_change()
             delay = min(delay + 0.25, MAX_RETRY_DELAY)
             await asyncio.sleep(delay)
 

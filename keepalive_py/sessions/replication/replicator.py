@@ -4,6 +4,7 @@ packets."""
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import time
 from collections import Counter
@@ -14,7 +15,6 @@ from typing import Final
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import (
-    MAX_RECORDS,
     Entry,
     Kind,
     Settings,
@@ -31,6 +31,8 @@ from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
+MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
+MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
 
 
 def buddy_of(own: str, members: Iterable[str]) -> str | None:
@@ -71,6 +73,7 @@ class Replicator:
         self._tasks = [
             loop.create_task(self._copy_repeatedly(), name="copies"),
             loop.create_task(self._send_repeatedly(), name="changes"),
+            loop.create_task(self._count_repeatedly(), name="counts"),
         ]
 
     async def close(self) -> None:
@@ -90,7 +93,7 @@ class Replicator:
             connections=self._used,
             copies_held=self._copies,
             peers={peer.address: peer.status() for peer in self._peers},
-            counters=dict(self.counters),
+            counters={**self.counters, "refused": self._table.refused},
         )
 
     # ------------------------------------------------------------ our connections
@@ -163,27 +166,25 @@ class Replicator:
 
     async def _copy_table(self, *, copies_too: bool) -> None:
         buddy = self._buddy
-        used = copies = 0
-        batch: list[Entry] = []
-        async with self._table.listing:
-            for entry, is_used in self._table.read_all():
-                used, copies = used + is_used, copies + (not is_used)
-                if (
-                    (is_used or copies_too)
-                    and entry.flow.virtual in self._virtual
-                    and entry not in self._pending
-                ):
-                    batch.append(entry)
-                if len(batch) >= MAX_RECORDS:
-                    self._copy(batch)
-                    batch = []
-                    if buddy is not None:
-                        await buddy.drain()
-                if not (used + copies) % MAX_RECORDS:
-                    await asyncio.sleep(0)
-        self._copy(batch)
-        self._used, self._copies = used, copies
-        self._is_copied = buddy is not None and buddy is self._buddy
+        async for batch in self._table.read_all():
+            entries = (entry for entry, is_used in batch if is_used or copies_too)
+            ours = (entry for entry in entries if entry.flow.virtual in self._virtual)
+            self._copy([entry for entry in ours if entry not in self._pending])
+            if buddy is not None:
+                await buddy.drain()
+        self._is_copied = buddy is not None and not self._copy_all.is_set()
+
+    async def _count_repeatedly(self) -> None:
+        """Count the connections for the status; the larger the table, the less often."""
+        while True:
+            started = time.thread_time()
+            counts: Counter[bool] = Counter()
+            with contextlib.suppress(KeepaliveError, OSError):  # `_copy_repeatedly` logs the same errors
+                async for batch in self._table.read_all():
+                    counts.update(is_used for entry, is_used in batch if entry.flow.virtual in self._virtual)
+                self._used, self._copies = counts[True], counts[False]
+            interval = (time.thread_time() - started) / MAX_COUNT_DUTY_CYCLE
+            await asyncio.sleep(min(max(interval, MIN_COUNT_INTERVAL), MAX_COUNT_INTERVAL))
 
     # ------------------------------------------------------------ unknown packets
 

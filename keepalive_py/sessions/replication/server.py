@@ -7,12 +7,11 @@ import ssl
 import struct
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import (
-    MAX_RECORDS,
     VERSION,
-    Entry,
     Kind,
     Settings,
     decode_addresses,
@@ -24,6 +23,8 @@ from keepalive_py.sessions.replication.peer import read_messages
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
+
+IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does not close its connection
 
 
 class ReplicationServer:
@@ -37,6 +38,8 @@ class ReplicationServer:
         self._table = table
         self._counters = counters
         self._server: asyncio.Server | None = None
+        self._writers: set[asyncio.StreamWriter] = set()
+        self._listing = asyncio.Lock()  # the table is read for one member at a time
 
     async def start(self) -> None:
         """Listen for other members. Raises OSError."""
@@ -44,40 +47,49 @@ class ReplicationServer:
         self._server = await asyncio.start_server(self._serve, settings.own, settings.port, ssl=self._tls)
 
     def close(self) -> None:
+        """Stop listening and disconnect all members, which then choose another buddy."""
         if self._server is not None:
             self._server.close()
+        for writer in self._writers:
+            writer.transport.abort()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer another member until it disconnects."""
+        """Answer another member until it disconnects or is silent."""
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
+        self._writers.add(writer)
         try:
-            async for kind, size, body in read_messages(reader):
-                if kind == Kind.HELLO and size != VERSION:
-                    log.warning(f"Session replication: {member} has another version of the protocol ({size})")
-                    return
-                if kind == Kind.HELLO and body != self._settings.pools:
-                    log.warning(
-                        f"{member} has other real servers, or another order of them, for services with "
-                        "`lb_algo mh`: their connections move when a node leaves"
-                    )
-                if kind == Kind.SEND_OURS:
-                    task = asyncio.create_task(
-                        self._send_entries_of(decode_addresses(size, body), size, writer)
-                    )
-                    answers.add(task)
-                    task.add_done_callback(answers.discard)
-                else:
-                    writer.writelines(self._answer(kind, size, body))
-                    await writer.drain()
-                    await asyncio.sleep(0)  # `drain` does not, and many messages may have been received
-        except OSError:
+            async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
+                async for kind, size, body in read_messages(reader):
+                    timeout.reschedule(asyncio.get_running_loop().time() + IDLE_TIMEOUT)
+                    if kind == Kind.HELLO and not self._check_hello(member, size, body):
+                        return
+                    if kind == Kind.SEND_OURS:
+                        addresses = decode_addresses(size, body)
+                        answers.add(asyncio.create_task(self._send_entries_of(addresses, size, writer)))
+                    else:
+                        writer.writelines(self._answer(kind, size, body))
+                        await writer.drain()
+                        await asyncio.sleep(0)  # `drain` does not, and many messages may have been received
+        except OSError:  # also TimeoutError
             pass  # our own connection to this member notices it, too
         except (ValueError, KeyError, struct.error) as error:
             log.warning(f"Session replication: malformed message from {member} ({error}), disconnected")
         finally:
-            await cancel_and_wait(answers)
+            self._writers.discard(writer)
             writer.transport.abort()
+            await cancel_and_wait(answers)
+
+    def _check_hello(self, member: str, version: int, pools: bytes) -> bool:
+        """Log how a member differs from this node, and return whether it has the same protocol."""
+        if version != VERSION:
+            log.warning(f"Session replication: {member} has another version of the protocol ({version})")
+        elif pools != self._settings.pools:
+            log.warning(
+                f"{member} has other real servers, or another order of them, for services with "
+                "`lb_algo mh`: their connections move when a node leaves"
+            )
+        return version == VERSION
 
     def _answer(self, kind: int, size: int, body: bytes) -> Iterable[bytes]:
         """Raise ValueError, KeyError, struct.error if the message is malformed."""
@@ -95,15 +107,14 @@ class ReplicationServer:
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
         """Send the connections that use these local addresses, and the flows of UDP."""
-        batch: list[Entry] = []
-        async with self._table.listing:
-            for count, (entry, _) in enumerate(self._table.read_all(), 1):
-                flow = entry.flow
-                if len(flow.local) == size and (flow.local in addresses or flow.protocol == Protocol.UDP):
-                    batch.append(entry)
-                if not count % MAX_RECORDS:
-                    writer.writelines(encode_entries(Kind.OURS, batch))
-                    batch = []
-                    await writer.drain()
-                    await asyncio.sleep(0)
-        writer.writelines([*encode_entries(Kind.OURS, batch), encode(Kind.OURS_COMPLETE)])
+        async with self._listing:
+            async for batch in self._table.read_all():
+                entries = (
+                    entry
+                    for entry, _ in batch
+                    if len(entry.flow.local) == size
+                    and (entry.flow.local in addresses or entry.flow.protocol == Protocol.UDP)
+                )
+                writer.writelines(encode_entries(Kind.OURS, entries))
+                await writer.drain()
+        writer.write(encode(Kind.OURS_COMPLETE))

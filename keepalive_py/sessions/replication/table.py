@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
+import os
 import socket
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from keepalive_py.kernel.codecs import conntrack, nflog
@@ -19,8 +19,10 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import DROP, PASS, attach
 from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions import kernel as sessions
-from keepalive_py.sessions.replication.messages import Entry, decode_entries
+from keepalive_py.sessions.replication.messages import MAX_RECORDS, Entry, decode_entries
 from keepalive_py.sessions.replication.rules import ENDED_GROUP, UNKNOWN_GROUP
+from keepalive_py.system import log
+from keepalive_py.system.switch_interval import TimeSlice
 
 UPDATE_GROUP, DESTROY_GROUP = 1 << 1, 1 << 2  # NFNLGRP_CONNTRACK_UPDATE and _DESTROY as a mask
 EVENT_QUEUE_BYTES: Final = 64 << 20  # about a second of 50,000 new connections
@@ -34,12 +36,12 @@ UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sen
 
 
 class ConnectionTable:
-    """The table of this network namespace. No method waits, but 1,000 connections take some 10 ms."""
+    """The table of this network namespace. 1,000 connections take some 10 ms."""
 
     def __init__(self) -> None:
         """Subscribe to the events. Raises OSError."""
         self.copy_time = sessions.copy_time()
-        self.listing = asyncio.Lock()  # to be held during `read_all`, which costs time
+        self.refused = 0  # copies that the kernel did not take
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
         self._events = NetlinkSocket(
             NETLINK_NETFILTER, groups=UPDATE_GROUP | DESTROY_GROUP, queue=EVENT_QUEUE_BYTES
@@ -82,14 +84,21 @@ class ConnectionTable:
         """Return the ends of packets that belong to no known connection."""
         return set(_read_log(self.packets))
 
-    def read_all(self) -> Iterator[tuple[Entry, bool]]:
-        """Yield the established connections, and whether each is used here; others are copies. Raises
-        KernelError."""
+    async def read_all(self) -> AsyncIterator[list[tuple[Entry, bool]]]:
+        """Yield the established connections in batches, and whether each is used here; others are copies.
+        Other tasks run in between. Raises KernelError."""
+        time_slice = TimeSlice()
+        batch: list[tuple[Entry, bool]] = []
         for family in Family:
             for view in sessions.entries(family):
                 found = _decode(view)
                 if found is not None and found[0].state in OPEN_STATES:
-                    yield found[0], self._is_used(*found)
+                    batch.append((found[0], self._is_used(*found)))
+                if len(batch) == MAX_RECORDS:
+                    yield batch
+                    batch = []
+                await time_slice.checkpoint()
+        yield batch
 
     def _is_used(self, entry: Entry, timeout: int) -> bool:
         return timeout > self.copy_time if entry.flow.protocol == Protocol.TCP else timeout <= MAX_UDP_TIME
@@ -102,21 +111,29 @@ class ConnectionTable:
         """Add copies, and return how many are new. Those that were there live longer now. Raises ValueError,
         KeyError if the records are malformed."""
         length = RECORDS[size].size
-        known = [
-            records[i * length : (i + 1) * length]
-            for i, message in self._request(
-                lambda part, sequence: changes.create(part, size, self.copy_time, sequence), records, length
-            )
-            if outcome(message).errno == errno.EEXIST
-        ]
-        if known:
-            found = self._find([Ends(*entry.flow[:5]) for entry in decode_entries(size, b"".join(known))])
-            # A connection that is used here has a longer timeout, and keeps it.
-            copies = [entry.flow for entry, timeout in found if timeout < self.copy_time]
-            prolong = _each(lambda flow, sequence: changes.prolong(flow, self.copy_time, sequence))
-            for _ in self._request(prolong, copies):
-                pass
-        return len(records) // length - len(known)
+        answers = self._request(
+            lambda part, sequence: changes.create(part, size, self.copy_time, sequence), records, length
+        )
+        errors = {i: outcome(message).errno for i, message in answers}
+        known = [records[i * length : (i + 1) * length] for i in errors if errors[i] == errno.EEXIST]
+        self.refused += len(errors) - self._prolong(decode_entries(size, b"".join(known)))
+        for number in set(errors.values()) - {errno.EEXIST}:
+            hint = "; raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else ""
+            log.warn_ratelimited(f"Session replication: cannot keep copies: {os.strerror(number)}{hint}")
+        return len(records) // length - len(errors)
+
+    def _prolong(self, entries: Sequence[Entry]) -> int:
+        """Prolong the copies of these connections, and return how many of the connections are in the table.
+        The addresses and ports of the others are taken."""
+        flows = {entry.flow for entry in entries}
+        found = self._find([Ends(*entry.flow[:5]) for entry in entries])
+        present = [(entry.flow, timeout) for entry, timeout in found if entry.flow in flows]
+        # A connection that is used here has a longer timeout, and keeps it.
+        copies = [flow for flow, timeout in present if timeout < self.copy_time]
+        prolong = _each(lambda flow, sequence: changes.prolong(flow, self.copy_time, sequence))
+        for _ in self._request(prolong, copies):
+            pass
+        return len(present)
 
     def delete(self, size: int, records: bytes) -> None:
         """Delete the connections to which packets with these ends belong. Raises ValueError, KeyError if the
@@ -177,8 +194,8 @@ def _open_log(group: int, delay: int) -> NetlinkSocket:
     return opened
 
 
-def _read_log(log: NetlinkSocket) -> Iterable[Ends]:
-    for datagram in log.datagrams():
+def _read_log(channel: NetlinkSocket) -> Iterable[Ends]:
+    for datagram in channel.datagrams():
         if datagram is not None:
             yield from nflog.decode_all(datagram)
 

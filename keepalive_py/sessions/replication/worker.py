@@ -41,7 +41,7 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
         await cancel_and_wait([running])
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
         # IPVS has forgotten them. If one came back, the node would answer with a RST.
-        delete_connections({address for address, _, _ in settings.services})
+        await delete_connections({address for address, _, _ in settings.services})
 
 
 async def replicate(channel: Channel, settings: Settings) -> None:
@@ -71,12 +71,13 @@ def is_ipvs_loaded() -> bool:
     return TRACKING.exists()
 
 
-def delete_connections(virtual: Collection[bytes]) -> None:
+async def delete_connections(virtual: Collection[bytes]) -> None:
     """Delete the connections to these addresses. Raises KeepaliveError, OSError."""
     with contextlib.closing(ConnectionTable()) as table:
-        ends = [Ends(*entry.flow[:5]) for entry, _ in table.read_all() if entry.flow.virtual in virtual]
-        for size, records in pack_ends(ends):
-            table.delete(size, records)
+        async for batch in table.read_all():
+            ends = [Ends(*entry.flow[:5]) for entry, _ in batch if entry.flow.virtual in virtual]
+            for size, records in pack_ends(ends):
+                table.delete(size, records)
 
 
 if __name__ == "__main__":

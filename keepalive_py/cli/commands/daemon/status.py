@@ -147,6 +147,8 @@ def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
     else:
         yield paint("red", "not copied to another node yet")
     yield f"{pluralize(replication['copies_held'], 'connection')} kept for other nodes"
+    if refused := replication["events"].get("refused"):
+        yield paint("red", f"{refused} refused by the kernel")
     for address, member in replication["members"].items():
         if not member["is_connected"]:
             yield paint("red", f"{address} {member['error'] or 'is not connected'}")
