@@ -177,11 +177,9 @@ class VrrpComponent(Component):
         if self._worker.pid is not None:
             hasten_start(self._worker.pid)
         directory, masters = self._options.state.path, tuple(sorted(self._masters))
-        self._worker.send(messages.Configure(self._settings, masters, directory))
+        self._worker.send(messages.Configure(self._settings, masters, directory, self.drain.text))
         self._worker.send(messages.TrackerValues(tuple(self._trackers.values.items())))
         self._write_pid(f"{self._worker.pid}\n")
-        if self.drain.current is not None:
-            self._send_drain()
 
     def _write_pid(self, text: str) -> None:
         if self._options.pid_file:

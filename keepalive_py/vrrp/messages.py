@@ -21,11 +21,13 @@ __all__ = [
 @dataclass(frozen=True, slots=True)
 class Configure:
     """Use these settings. `masters`: instances that were masters in the previous process and continue.
-    `state_directory`: "" if nothing is saved."""
+    `state_directory`: "" if nothing is saved. `yield_reason`: see YieldMastership; it has to be known at the
+    start, because a router with priority 255 is master at once."""
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
     state_directory: str = ""
+    yield_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
         return
     interfaces = HostInterfaces(lambda event: speaker.on_interface_event(event), first.state_directory)
     speaker = Speaker(interfaces, channel.send)
+    speaker.yield_mastership(first.yield_reason)
     received_again = [first]
     keep = False
     scheduled: ProcessSettings | None = None

@@ -35,7 +35,7 @@ class Speaker:
         self.values: dict[TrackedObject, int] = {}
         self.adverts = AdvertExchange(interfaces, notify)
         self.links = LinkStates(interfaces, self.on_interface_event)
-        self.is_yielding = ""
+        self.yield_reason = ""
         self.starts_at = 0.0
         self._host = RouterHost(self.ports, interfaces, self.adverts, notify)
         self._loop = asyncio.get_running_loop()
@@ -178,13 +178,13 @@ class Speaker:
         router, now = port.router, self._loop.time()
         effect = self._effect_on(port)
         faults = {**effect.faults, **self._own_faults(port)}
-        if self.is_yielding:
-            faults["yield"] = self.is_yielding
-        for key in [key for key in router.faults if key not in faults and key != "socket"]:
-            router.set_fault(key, None, now)
-        for key, detail in faults.items():
+        if self.yield_reason:
+            faults["yield"] = self.yield_reason
+        for key, detail in faults.items():  # first, so that a router stays in FAULT from one to the next
             if router.faults.get(key) != detail:
                 router.set_fault(key, detail, now)
+        for key in [key for key in router.faults if key not in faults and key != "socket"]:
+            router.set_fault(key, None, now)
         router.set_priority(effect.priority, now)
         port.schedule()
 
@@ -210,7 +210,7 @@ class Speaker:
 
     def yield_mastership(self, reason: str) -> None:
         """Hand all addresses over to other nodes; with "" take part again."""
-        self.is_yielding = reason
+        self.yield_reason = reason
         for port in list(self.ports.values()):
             self.evaluate(port)
 

@@ -23,19 +23,23 @@ OnValue = Callable[[str, int], None]
 
 
 def read_command_lines() -> list[tuple[str, list[str]]]:
-    """Return name and arguments of each process. Takes some milliseconds: call it in a thread."""
+    """Return name and arguments of each process. Takes some milliseconds: call it in a thread. Raises
+    OSError."""
     processes = []
-    for entry in os.listdir("/proc"):
-        if entry.isdecimal():
-            try:
-                with open(f"/proc/{entry}/comm", encoding="utf-8", errors="surrogateescape") as file:
-                    name = file.read().rstrip("\n")
-                with open(f"/proc/{entry}/cmdline", encoding="utf-8", errors="surrogateescape") as file:
-                    arguments = file.read().split("\0")[:-1]
-            except OSError:  # it has ended
-                continue
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        try:
+            name, _, status = read_process_file(pid, "stat").partition("(")[2].rpartition(") ")
+            arguments = read_process_file(pid, "cmdline").split("\0")[:-1]
+        except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended, or is hidden
+            continue
+        if not status.startswith("Z"):  # a zombie has ended
             processes.append((name, arguments))
     return processes
+
+
+def read_process_file(pid: str, name: str) -> str:
+    with open(f"/proc/{pid}/{name}", encoding="utf-8", errors="surrogateescape") as file:
+        return file.read()
 
 
 def count_processes(tracker: ProcessTracker, processes: Iterable[tuple[str, list[str]]]) -> int:
@@ -80,7 +84,10 @@ class ProcessTrackers:
     async def _run(self) -> None:
         while True:
             with log.guard("vrrp_track_process"):
-                self._evaluate(await asyncio.to_thread(read_command_lines), time.monotonic())
+                try:
+                    self._evaluate(await asyncio.to_thread(read_command_lines), time.monotonic())
+                except OSError as error:
+                    log.warn_ratelimited(f"Cannot read /proc: {error.strerror}; keeping the tracked state")
             await asyncio.sleep(INTERVAL)
 
     def _evaluate(self, processes: list[tuple[str, list[str]]], now: float) -> None:

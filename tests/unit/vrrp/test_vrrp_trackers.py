@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import shutil
+import subprocess
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
+
+import pytest
 
 from keepalive_py.checkers.operations import Exit
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.tracking import ProcessTracker
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import Reason
+from keepalive_py.lab.waiting import eventually
 from keepalive_py.probing.errno_map import LocalProbeError
-from keepalive_py.vrrp.trackers.processes import count_processes
+from keepalive_py.vrrp.trackers.processes import count_processes, read_command_lines
 from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
 
 GOOD, BAD = Exit(status=0), Exit(status=1)
@@ -86,3 +94,23 @@ def test_processes_match_by_name_or_by_command_line() -> None:
     assert count("/usr/sbin/nginx -g", param_match="initial") == 1
     assert count("/usr/sbin/nginx -g daem", param_match="partial") == 1
     assert count("sh") == 1
+
+
+def test_a_zombie_does_not_count(tmp_path: Path) -> None:
+    program = tmp_path / f"t){os.getpid()}"
+    program.symlink_to(str(shutil.which("sleep")))
+    tracker = ProcessTracker(process=program.name)
+    with subprocess.Popen([program, "60"]) as child:
+        eventually(lambda: count_processes(tracker, read_command_lines()), within=30, what="the process")
+        child.kill()
+        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+        assert count_processes(tracker, read_command_lines()) == 0
+
+
+def test_processes_are_not_missing_for_lack_of_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("keepalive_py.vrrp.trackers.processes.open", refuse, raising=False)
+    with pytest.raises(OSError, match="Too many"):
+        read_command_lines()

@@ -1,0 +1,62 @@
+"""One node with VRRP. With priority 255 it is master as soon as it has no fault."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.namespace import Namespace
+from keepalive_py.lab.waiting import eventually
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
+
+CONFIG = """
+vrrp_instance web {
+    state MASTER
+    interface eth0
+    virtual_router_id 17
+    priority 255
+    virtual_ipaddress {
+        10.0.0.100/24
+    }
+}
+"""
+
+
+@pytest.fixture
+def master(tmp_path: Path) -> Iterator[KeepalivePy]:
+    node = Namespace("node")
+    node.ip("link add eth0 up type veth peer name eth1", "link set eth1 up", "addr add 10.0.0.1/24 dev eth0")
+    daemon = KeepalivePy(node, tmp_path, options=("-G", "--state-directory", str(tmp_path / "state")))
+    daemon.config.write_text(CONFIG)
+    try:
+        daemon.start_and_wait()
+        wait_state(daemon, "MASTER")
+        yield daemon
+    finally:
+        daemon.stop()
+        node.close()
+
+
+def states(daemon: KeepalivePy) -> list[str]:
+    return [line.split()[2] for line in daemon.lines() if line.startswith("(web) Entering")]
+
+
+def wait_state(daemon: KeepalivePy, state: str) -> None:
+    eventually(lambda: states(daemon)[-1:] == [state], within=60, what=daemon.tail)
+
+
+def test_a_drained_node_is_never_master_after_a_restart(master: KeepalivePy) -> None:
+    master.drain()
+    wait_state(master, "FAULT")
+    master.stop()
+    master.log.write_text("")
+    master.start_and_wait()
+    wait_state(master, "FAULT")
+    assert states(master) == ["FAULT"]
+    master.undrain()
+    wait_state(master, "MASTER")
