@@ -12,9 +12,10 @@
 | `routing` | BIRD and FRR as child processes, and a monitor of the routes that they write |
 | `network`, `cluster` | the client, two switches with ECMP, nodes and real servers |
 | `scenarios` | failures of the cluster, and what the client loses |
+| `long_connections`, `survival` | connections that last, and the failures that they have to survive |
 | `command_server` | a lab that stays up, controlled over a socket |
 
-`keepalive-ctl lab` is the command for it. tests/kernel/test_cluster.py runs the same scenarios, and other
+`keepalive-ctl lab` is the command for it. The tests in tests/kernel run the same scenarios, and other
 tests use the same parts.
 
 A Namespace owns its thread, event loop and network namespace; all that is created through `call` or `run`

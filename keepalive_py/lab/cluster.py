@@ -25,7 +25,7 @@ from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.long_connections import PORT as ECHO_PORT
 from keepalive_py.lab.long_connections import EchoServer
 from keepalive_py.lab.namespace import LIMIT, Namespace
-from keepalive_py.lab.network import DR_VIP, IPV6_PREFIX, SWITCHES, VIP, VIP6, ClusterNetwork
+from keepalive_py.lab.network import DR_VIP, IPV6_PREFIX, SWITCHES, TUN_VIP, VIP, VIP6, ClusterNetwork
 from keepalive_py.lab.routing import PROCESSES, RouteWatch, RoutingDaemonProcess
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.lab.web_server import WebServer
@@ -87,6 +87,7 @@ virtual_server {vip} {port} {{
     {forwarding}
     protocol {protocol}
     real_server {prefix}10.2.0.101 {port} {{
+        weight 1
         TCP_CHECK {{
             connect_port 80
             connect_timeout 1
@@ -104,15 +105,17 @@ virtual_server {vip} {port} {{
 """
 
 FULLNAT: Final = "lb_algo rr\n    lb_kind FNAT\n    laddr_group_name local"
-DIRECT_ROUTING: Final = "lb_algo mh\n    mh-port\n    mh-fallback\n    inhibit_on_failure\n    lb_kind DR"
+HASHING: Final = "lb_algo mh\n    mh-port\n    mh-fallback\n    inhibit_on_failure\n    lb_kind"
 SERVICES: Final = (
     (VIP, "TCP", 80, FULLNAT),
     (VIP, "TCP", ECHO_PORT, FULLNAT),
     (VIP, "UDP", ECHO_PORT, FULLNAT),
     (VIP6, "TCP", ECHO_PORT, f"{FULLNAT}6"),
     (VIP6, "UDP", ECHO_PORT, f"{FULLNAT}6"),
-    (DR_VIP, "TCP", ECHO_PORT, DIRECT_ROUTING),
-    (DR_VIP, "UDP", ECHO_PORT, DIRECT_ROUTING),
+    (DR_VIP, "TCP", ECHO_PORT, f"{HASHING} DR"),
+    (DR_VIP, "UDP", ECHO_PORT, f"{HASHING} DR"),
+    (TUN_VIP, "TCP", ECHO_PORT, f"{HASHING} TUN"),
+    (TUN_VIP, "UDP", ECHO_PORT, f"{HASHING} TUN"),
 )
 
 MakeDaemon = Callable[[Namespace, Path], KeepalivePy]
@@ -148,8 +151,8 @@ class Cluster:
                 for number, namespace in enumerate(self.network.real_servers, 101)
             ]
             self.echo_servers = [
-                EchoServer(namespace, str(number).encode())
-                for number, namespace in enumerate(self.network.real_servers, 1)
+                EchoServer(namespace, bytes([i]), [f"10.2.0.{i}", f"fd00::10.2.0.{i}", DR_VIP, TUN_VIP])
+                for i, namespace in enumerate(self.network.real_servers, 101)
             ]
             for i, node in self.network.nodes.items():
                 self._create_node(i, node, make)

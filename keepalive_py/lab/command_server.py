@@ -21,6 +21,7 @@ from typing import Final, TextIO
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab.cluster import Cluster
 from keepalive_py.lab.scenarios import run_scenarios
+from keepalive_py.lab.survival import run_steps
 from keepalive_py.lab.waiting import LabError, eventually
 
 HOME: Final = Path("/run/keepalive-lab")
@@ -81,6 +82,7 @@ def run_scenarios_once(built: Cluster, output: Callable[[str], None]) -> int:
     """Run all scenarios and return the exit status."""
     try:
         run_scenarios(built, output)
+        run_steps(built, output)
     except (KeepaliveError, OSError) as error:
         output(f"\nScenario failed: {error}")
         return 1

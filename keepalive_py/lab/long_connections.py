@@ -25,10 +25,11 @@ OPEN_TIMEOUT: Final = 60.0  # s for all connections
 
 
 class EchoServer:
-    """Echoes on PORT of every address of its namespace, by TCP and UDP. `name` is one byte, with which
-    every answer begins."""
+    """Echoes on PORT of these addresses, by TCP and UDP. `name` is one byte, of which each answer
+    consists."""
 
-    def __init__(self, namespace: Namespace, name: bytes) -> None:
+    def __init__(self, namespace: Namespace, name: bytes, addresses: list[str]) -> None:
+        self.addresses = addresses
         self.namespace = namespace
         self.name = name
         self._pushing: set[asyncio.Transport] = set()
@@ -39,10 +40,9 @@ class EchoServer:
 
     async def _start(self) -> None:
         loop = asyncio.get_running_loop()
-        await loop.create_server(lambda: _EchoConnection(self), ["0.0.0.0", "::"], PORT, backlog=4096)
-        await loop.create_datagram_endpoint(
-            lambda: _EchoDatagrams(self), local_addr=("::", PORT)
-        )  # IPv4, too
+        await loop.create_server(lambda: _EchoConnection(self), self.addresses, PORT, backlog=4096)
+        for address in self.addresses:  # a socket for each, so that answers come from it
+            await loop.create_datagram_endpoint(lambda: _EchoDatagrams(self), local_addr=(address, PORT))
         self._tasks.append(loop.create_task(self._push()))
 
     def push_to(self, transport: asyncio.Transport) -> None:
@@ -160,6 +160,10 @@ class LongConnections:
         self.flows = [LongConnection(ECHO, is_flow=True) for _ in range(flows)]
         self._tasks: list[asyncio.Task[None]] = []
 
+    def __str__(self) -> str:
+        count, lost = len(self.connections) + len(self.flows), self.errors().total()
+        return f"{lost} of {count} long connections lost, longest silence {self.longest_silence():.1f} s"
+
     def __enter__(self) -> LongConnections:
         self.namespace.run(self._open(), limit=OPEN_TIMEOUT)
         eventually(self.all_established, within=OPEN_TIMEOUT, what=lambda: f"connections: {self.errors()}")
@@ -217,19 +221,23 @@ class LongConnections:
         for each in (*self.connections, *self.flows):
             each.silence = 0.0
 
-    def check_alive(self, limit: float = 60.0) -> None:
-        """Wait until the server has sent something on each connection. Raises LabError if one was lost."""
+    def wait_answers(self, limit: float = 60.0) -> None:
+        """Wait until each connection is lost, or the server has sent something on it. Raises LabError."""
         since = time.monotonic()
         eventually(
             lambda: self.all_answered(since),
             within=limit,
             what=lambda: f"{sum(each.answered_at <= since for each in self.connections)} are silent",
         )
+
+    def check_alive(self) -> None:
+        """Wait until the server has sent something on each connection. Raises LabError if one was lost."""
+        self.wait_answers()
         if errors := self.errors():
-            raise LabError(f"long connections were lost: {dict(errors)}")
+            raise LabError(f"long connections to {self.address} were lost: {dict(errors)}")
 
     def check_complete(self, limit: float = 60.0) -> None:
-        """End the streams, and wait until the server has answered each of their bytes. Raises LabError."""
+        """Pause the streams, and wait until the server has answered each of their bytes. Raises LabError."""
         for stream in self.streams:
             stream.data = b""
         eventually(
@@ -237,3 +245,5 @@ class LongConnections:
             within=limit,
             what=lambda: f"bytes are missing: {[stream.unanswered for stream in self.streams]}",
         )
+        for stream in self.streams:
+            stream.data = ECHO * STREAM_PIECE

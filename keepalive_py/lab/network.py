@@ -10,7 +10,7 @@ Switch j and node i are 10.j.i.1 and 10.j.i.2 on their link; the switches have 1
 them. Node i reaches the real servers by FULLNAT from 10.200.i.1. The replies go to the switches, which are
 10.2.0.251 and 10.2.0.252 at the bridge and know the way to the local addresses.
 
-The real servers have DR_VIP themselves, and their replies from it go to the switches, too.
+The real servers have DR_VIP and TUN_VIP themselves, and their replies from these go to the switches, too.
 
 IPv6 has the same addresses behind fd00::, such as fd00::10.2.0.101, and static routes instead of BGP.
 """
@@ -27,6 +27,7 @@ VIP: Final = "192.0.2.10"
 IPV6_PREFIX: Final = "fd00::"
 VIP6: Final = IPV6_PREFIX + VIP
 DR_VIP: Final = "192.0.2.11"
+TUN_VIP: Final = "192.0.2.12"
 CLIENT: Final = "172.16.0.1"
 SWITCHES: Final = (1, 2)
 # Keys of the ECMP hash. With the same key on two routers in a row, the second would send all flows that it
@@ -115,11 +116,14 @@ class ClusterNetwork:
         for number, server in enumerate(self.real_servers, 101):
             for name, value in (("arp_ignore", 1), ("arp_announce", 2)):  # only the nodes answer for DR_VIP
                 server.sysctl(f"net.ipv4.conf.all.{name}", value)
+            server.sysctl("net.ipv4.conf.tunl0.rp_filter", 0)
             server.ip(
                 f"addr add 10.2.0.{number}/24 dev eth0",
                 f"addr add {DR_VIP}/32 dev lo",
+                f"addr add {TUN_VIP}/32 dev tunl0",
+                "link set tunl0 up",
                 f"route add 10.200.0.0/16 {next_hops}",
-                f"route add {CLIENT}/32 src {DR_VIP} {next_hops}",
+                f"route add {CLIENT}/32 {next_hops}",
             )
 
     def _add_ipv6(self) -> None:

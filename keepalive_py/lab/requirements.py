@@ -27,10 +27,10 @@ NAT: Final = "add table inet t; add chain inet t c { type nat hook postrouting p
 
 def lacking(kind: str) -> list[str]:
     """Return what a cluster with this routing daemon lacks."""
-    return missing({**PROGRAMS, **PROCESSES[kind].packages})
+    return missing({**PROGRAMS, **PROCESSES[kind].packages}, tunnels=True)
 
 
-def missing(packages: Mapping[str, str]) -> list[str]:
+def missing(packages: Mapping[str, str], *, tunnels: bool = False) -> list[str]:
     """Return what is missing for FULLNAT in namespaces. `packages`: the Debian packages of the programs."""
     if os.geteuid() != 0:
         return ["root"]
@@ -41,12 +41,14 @@ def missing(packages: Mapping[str, str]) -> list[str]:
     ]
     if programs:
         return programs
-    load(*MODULES)
+    load(*MODULES, *(["ipip"] if tunnels else []))
     try:
         namespace = Namespace("requirements")
     except (OSError, LabError) as error:
         return [f"network namespaces ({error})"]
     try:
+        if tunnels and not _works(namespace, "ip link show tunl0"):
+            return ["the kernel module ipip", *_missing_in_kernel(namespace)]
         return list(_missing_in_kernel(namespace))
     finally:
         namespace.close()

@@ -17,7 +17,7 @@ from typing import Final
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.lab.cluster import OTHER_SWITCH, Cluster
 from keepalive_py.lab.long_connections import LongConnections
-from keepalive_py.lab.network import SWITCHES, VIP
+from keepalive_py.lab.network import DR_VIP, SWITCHES, VIP
 from keepalive_py.lab.traffic import Attempt, Client
 from keepalive_py.lab.waiting import LabError, equal, eventually
 
@@ -330,21 +330,39 @@ def silence_node(context: ScenarioContext) -> None:
         context.check_recovered()
 
 
-def kill_node(context: ScenarioContext) -> None:
-    """Node 1 loses all its links at once, as when it loses its power, and comes back. Long connections
-    survive both: the other nodes have copies of them."""
+def change_weights_and_kill_node(context: ScenarioContext) -> None:
+    """A real server gets another weight. Then node 1 loses all its links at once, and comes back. Connections
+    with FULLNAT survive, by their copies. Some with DR do not: the hash gives them another server now."""
     cluster = context.cluster
-    with LongConnections(cluster.network.client, VIP, echoing=60, silent=20, flows=10) as connections:
+    with (
+        LongConnections(cluster.network.client, DR_VIP, echoing=60) as direct,
+        LongConnections(cluster.network.client, VIP, echoing=60, silent=20, flows=10) as fullnat,
+        _changed_weights(cluster),
+    ):
         cluster.wait_copied()
         context.start_timer()
         with cluster.network.cut_all_links(1):
             cluster.wait_next_hops(*cluster.numbers[1:])
             context.report_delay("all links cut")
-            connections.check_alive()
-            silence = connections.longest_silence()
-            context.report.append(f"90 long connections survived, longest silence {silence:.1f} s")
+            fullnat.check_alive()
+            direct.wait_answers()
+            context.report += [f"FULLNAT: {fullnat}", f"DR: {direct}"]
         cluster.wait_healthy()
-        connections.check_alive()
+        fullnat.check_alive()
+
+
+@contextlib.contextmanager
+def _changed_weights(cluster: Cluster) -> Iterator[None]:
+    def replace(old: str, new: str) -> None:
+        for daemon in cluster.daemons.values():
+            daemon.config.write_text(daemon.config.read_text().replace(old, new))
+            daemon.reload_and_wait()
+
+    replace("weight 1", "weight 3")
+    try:
+        yield
+    finally:
+        replace("weight 3", "weight 1")
 
 
 def stop_node(context: ScenarioContext) -> None:
@@ -395,7 +413,7 @@ SCENARIOS: Final[tuple[Scenario, ...]] = (
     isolate_switch,
     cut_all_uplinks,
     silence_node,
-    kill_node,
+    change_weights_and_kill_node,
     stop_node,
 )
 
@@ -410,15 +428,19 @@ def run_scenario(scenario: Scenario, cluster: Cluster, client: Client) -> Scenar
     return context
 
 
-def title(scenario: Scenario) -> str:
+def title(scenario: Callable[..., None]) -> str:
     return scenario.__name__.replace("_", " ")
+
+
+def heading(scenario: Callable[..., None]) -> str:
+    return f"{title(scenario)}: {' '.join((scenario.__doc__ or '').split())}"
 
 
 def run_scenarios(cluster: Cluster, output: Callable[[str], None]) -> None:
     """Run all scenarios and report each. Raises LabError at the first unexpected outcome."""
     with Client(cluster.network.client, VIP, 80, pause=0.02, timeout=3) as client:
         for scenario in SCENARIOS:
-            output(f"\n{title(scenario)}: {' '.join((scenario.__doc__ or '').split())}")
+            output(f"\n{heading(scenario)}")
             context = run_scenario(scenario, cluster, client)
             for line in (*context.report, client_impact(client.attempts, context.started)):
                 output(f"    {line}")

@@ -42,8 +42,8 @@ async def request_name(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
 class Client:
     """Requests the name of the server at `address`:`port`, again and again inside of its `with` block.
 
-    `lanes`: connections at a time; `pause`: seconds between two of a lane; `timeout`: seconds of live time
-    for a connection and for a reply.
+    `lanes`: connections at a time; `pause`: seconds between two of a lane; `interval`: least seconds from
+    the begin of one to that of the next; `timeout`: seconds of live time for a connection and for a reply.
     """
 
     def __init__(
@@ -54,12 +54,14 @@ class Client:
         *,
         lanes: int = 2,
         pause: float = 0.01,
+        interval: float = 0.0,
         timeout: float = 5.0,
     ) -> None:
         self.namespace = namespace
         self.target = (address, port)
         self.lanes = lanes
         self.pause = pause
+        self.interval = interval
         self.timeout = timeout
         self.attempts: list[Attempt] = []
         self._is_running = False
@@ -78,8 +80,9 @@ class Client:
 
     async def _run_lane(self) -> None:
         while self._is_running:
-            self.attempts.append(await self._attempt())
-            await asyncio.sleep(self.pause)
+            attempt = await self._attempt()
+            self.attempts.append(attempt)
+            await asyncio.sleep(max(self.pause, attempt.began + self.interval - attempt.ended))
 
     async def _attempt(self) -> Attempt:
         began = time.monotonic()
