@@ -31,8 +31,10 @@ __all__ = [
     "Process",
     "TableManaged",
     "TableMark",
+    "find_listener",
     "find_managers",
     "processes",
+    "read_process",
 ]
 
 KEEPALIVED: Final = "keepalived"
@@ -174,16 +176,22 @@ def read_process(pid: int) -> Process | None:
 
 def _mark_owner() -> Manager | None:
     """Return the daemon that marked the table of this thread's network namespace."""
+    pid = find_listener(MARK)
+    return None if pid is None else Manager(OURS, pid)
+
+
+def find_listener(name: str) -> int | None:
+    """Return the pid of the trusted process that listens on a Unix socket; 0 if it is not visible here."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.settimeout(1.0)
         try:
-            client.connect(MARK)
+            client.connect(name)
         except OSError:
             return None
         pid, user, _group = CREDENTIALS.unpack(
             client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
         )
-    return Manager(OURS, pid) if _is_trusted(user) else None
+    return pid if _is_trusted(user) else None
 
 
 def _is_trusted(user: int) -> bool:

@@ -24,7 +24,7 @@ from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import WorkerProcess
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.drain import NodeDrain
-from keepalive_py.vrrp.handover import load_masters, save_masters
+from keepalive_py.vrrp.handover import find_offered_masters, load_masters, save_masters
 from keepalive_py.vrrp.notifications import Notifications
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.settings import match_routers
@@ -71,15 +71,14 @@ class VrrpComponent(Component):
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier, log.warning)
-        self._trackers = AllTrackers(
-            asyncio.get_running_loop(), launcher, bfd, services, self._send_values
-        )  # fmt: skip
+        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, bfd, services, self._send_values)
         self._on_role = on_role
         self._settings = VrrpSettings()
         self._worker: WorkerProcess | None = None
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
+        self._inherited: tuple[str, ...] = ()
         self.drain = NodeDrain(options.state, self._send_drain)
         self._stopped = asyncio.Event()
         self._status_request: asyncio.TimerHandle | None = None
@@ -97,13 +96,14 @@ class VrrpComponent(Component):
         if not self._settings.is_used:
             await self._stop_worker(keep=False)
         elif self._worker is None:
-            self._masters = await asyncio.to_thread(load_masters, self._options.state)
+            self._inherited = await asyncio.to_thread(find_offered_masters, config.vrrp_instances)
+            self._masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
+            for name in self._masters:
+                self._on_role(name, True)
             await self.drain.load()
             self._worker = WorkerProcess("VRRP", MODULE, self._on_message, self._on_start)
             await self._worker.start()
-            self._status_task = asyncio.get_running_loop().create_task(
-                self._read_status(), name="VRRP status"
-            )
+            self._status_task = asyncio.create_task(self._read_status(), name="VRRP status")
         else:
             self._rename(match_routers(before.routers, self._settings.routers))
             self._worker.send(messages.Configure(self._settings))
@@ -177,7 +177,9 @@ class VrrpComponent(Component):
         if self._worker.pid is not None:
             hasten_start(self._worker.pid)
         directory, masters = self._options.state.path, tuple(sorted(self._masters))
-        self._worker.send(messages.Configure(self._settings, masters, directory, self.drain.text))
+        self._worker.send(
+            messages.Configure(self._settings, masters, directory, self.drain.text, self._inherited)
+        )
         self._worker.send(messages.TrackerValues(tuple(self._trackers.values.items())))
         self._write_pid(f"{self._worker.pid}\n")
 

@@ -1,14 +1,22 @@
-"""The masters of a program that ends, for the one that replaces it: their addresses stay."""
+"""The masters of a program that ends, for the one that replaces it: their addresses stay.
+
+Our own daemon saves them in its state directory. For keepalived, `keepalive-ctl takeover` listens on an
+abstract Unix socket (unix(7)) for each: that needs no common directory, and ends with the command.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import os
+import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Final
 
+from keepalive_py.dataplane.table_managers import find_listener
 from keepalive_py.system.state_directory import StateDirectory
 
-__all__ = ["load_masters", "save_masters"]
+__all__ = ["find_offered_masters", "load_masters", "offer_master", "save_masters"]
 
 FILE: Final = "vrrp-masters.json"
 MAX_HANDOVER_TIME: Final = 60.0  # s between two programs: a large configuration or a busy host takes long
@@ -28,3 +36,23 @@ def load_masters(state: StateDirectory) -> set[str]:
     at, masters = saved.get("at"), saved.get("masters")
     is_recent = isinstance(at, float) and 0 <= time.monotonic() - at < MAX_HANDOVER_TIME
     return set(map(str, masters)) if is_recent and isinstance(masters, list) else set()
+
+
+def offer_master(instance: str) -> socket.socket:
+    """Tell a daemon that starts that this instance is master, until the socket is closed. Raises OSError."""
+    offer = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    offer.bind(_socket_name(instance))
+    offer.listen()
+    return offer
+
+
+def find_offered_masters(instances: Iterable[str]) -> tuple[str, ...]:
+    """Return the instances that this daemon takes over from keepalived. Blocks."""
+    try:
+        return tuple(name for name in instances if find_listener(_socket_name(name)) is not None)
+    except OSError:  # no descriptors, at a reload that adds the first instance
+        return ()
+
+
+def _socket_name(instance: str) -> str:
+    return f"\0keepalive_py/takeover/{hashlib.sha256(os.fsencode(instance)).hexdigest()}"  # at most 108 bytes

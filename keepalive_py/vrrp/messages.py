@@ -22,12 +22,14 @@ __all__ = [
 class Configure:
     """Use these settings. `masters`: instances that were masters in the previous process and continue.
     `state_directory`: "" if nothing is saved. `yield_reason`: see YieldMastership; it has to be known at the
-    start, because a router with priority 255 is master at once."""
+    start, because a router with priority 255 is master at once. `inherited`: masters that were taken over
+    from keepalived."""
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
     state_directory: str = ""
     yield_reason: str = ""
+    inherited: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.process_settings import ProcessSettings
-from keepalive_py.vrrp.protocol.states import Statistics
+from keepalive_py.vrrp.protocol.states import Reason, RouterState, Statistics
 from keepalive_py.vrrp.routers.speaker import Speaker
 from keepalive_py.vrrp.routers.status import describe_instances
 from keepalive_py.vrrp.scheduling import schedule
@@ -35,7 +35,9 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     first = await received.get()
     if not isinstance(first, messages.Configure):
         return
-    interfaces = HostInterfaces(lambda event: speaker.on_interface_event(event), first.state_directory)
+    interfaces = HostInterfaces(
+        lambda event: speaker.on_interface_event(event), first.state_directory, first.inherited
+    )
     speaker = Speaker(interfaces, channel.send)
     speaker.yield_mastership(first.yield_reason)
     received_again = [first]
@@ -52,6 +54,7 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
                 with contextlib.suppress(OSError):
                     write_setting(NAME_FILE, message.settings.process.name)
                 await speaker.configure(message.settings, message.masters)
+                report_masters(speaker, message.inherited)
                 gc.collect()
                 gc.freeze()  # a collection of the long-lived objects would delay adverts
                 if message.settings.process != scheduled:
@@ -67,6 +70,17 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
         speaker.stop()
     await interfaces.close(keep=keep)
     channel.send(messages.Stopped())
+
+
+def report_masters(speaker: Speaker, inherited: tuple[str, ...]) -> None:
+    """Report the masters of a takeover, and their groups: scripts expect the state at each start."""
+    routers = [port.router for name, port in speaker.ports.items() if name in inherited]
+    masters = [router for router in routers if router.state is RouterState.MASTER]
+    for router in masters:
+        router.host.on_state(router, Reason.START, "taken over from keepalived")
+    for group in speaker.groups.values():
+        if any(router.group is group for router in masters):
+            group.host.on_group_state(group)
 
 
 def send_status(speaker: Speaker, channel: Channel, *, clears: bool) -> None:

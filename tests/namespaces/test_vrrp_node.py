@@ -14,6 +14,7 @@ from keepalive_py.lab.waiting import eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 
+INTERFACE = ("link add eth0 up type veth peer name eth1", "link set eth1 up", "addr add 10.0.0.1/24 dev eth0")
 CONFIG = """
 vrrp_instance web {
     state MASTER
@@ -30,7 +31,7 @@ vrrp_instance web {
 @pytest.fixture
 def master(tmp_path: Path) -> Iterator[KeepalivePy]:
     node = Namespace("node")
-    node.ip("link add eth0 up type veth peer name eth1", "link set eth1 up", "addr add 10.0.0.1/24 dev eth0")
+    node.ip(*INTERFACE)
     daemon = KeepalivePy(node, tmp_path, options=("-G", "--state-directory", str(tmp_path / "state")))
     daemon.config.write_text(CONFIG)
     try:
@@ -60,3 +61,20 @@ def test_a_drained_node_is_never_master_after_a_restart(master: KeepalivePy) -> 
     assert states(master) == ["FAULT"]
     master.undrain()
     wait_state(master, "MASTER")
+
+
+def test_a_vmac_returns_with_its_interface(master: KeepalivePy) -> None:
+    """A restart of the network deletes and creates bonds and VLANs."""
+    node = master.namespace
+
+    def has_address() -> bool:
+        return "10.0.0.100/24 scope global vrrp.17" in node.output(["ip", "address"])
+
+    master.stop()
+    master.config.write_text(CONFIG.replace("priority", "use_vmac\npriority"))
+    master.start()
+    eventually(has_address, within=60, what=master.tail)
+    node.ip("link delete eth0")
+    wait_state(master, "FAULT")
+    node.ip(*INTERFACE)
+    eventually(has_address, within=60, what=master.tail)

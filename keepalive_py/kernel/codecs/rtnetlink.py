@@ -33,7 +33,7 @@ RTM_NEWADDR, RTM_DELADDR = 20, 21
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_GETADDR = 16, 17, 18, 22
 IFA_ADDRESS, IFA_LOCAL, IFA_LABEL, IFA_BROADCAST, IFA_CACHEINFO, IFA_FLAGS, IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
 IFA_F_NODAD: Final = 0x02
-IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU = 1, 3, 4
+IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINK = 1, 3, 4, 5
 AF_UNSPEC: Final = 0
 IFF_UP, IFF_RUNNING, IFF_NOARP = 0x1, 0x40, 0x80
 INFINITY_LIFE_TIME: Final = 0xFFFFFFFF
@@ -128,13 +128,14 @@ class AddressEntry(NamedTuple):
 
 
 class LinkEntry(NamedTuple):
-    """A link as the kernel describes it. `flags` are IFF_ flags."""
+    """A link as the kernel describes it. `flags` are IFF_ flags; `base`: index of the link below, or 0."""
 
     ifindex: int
     name: str
     flags: int
     mtu: int
     hardware_address: bytes
+    base: int = 0
 
 
 def encode_dump(kind: int, *, sequence: int) -> bytes:
@@ -175,4 +176,5 @@ def decode_link(payload: memoryview) -> LinkEntry | None:
     attrs = attributes(payload[_IFINFO.size :])
     name = text(attrs[IFLA_IFNAME]) if IFLA_IFNAME in attrs else ""
     mtu = number(attrs[IFLA_MTU]) if IFLA_MTU in attrs else 0
-    return LinkEntry(ifindex, name, flags, mtu, bytes(attrs.get(IFLA_ADDRESS, b"")))
+    base = number(attrs[IFLA_LINK]) if IFLA_LINK in attrs else 0
+    return LinkEntry(ifindex, name, flags, mtu, bytes(attrs.get(IFLA_ADDRESS, b"")), base)

@@ -1,7 +1,8 @@
 """Virtual and static addresses: set and removed in batches, and watched.
 
 An address is ours if the kernel has our mark for it (IFA_PROTO, since Linux 5.18) or, with older kernels, if
-the record in the state directory has it. Addresses of other programs are never removed.
+the record in the state directory has it. keepalived 2.2.7 sets no mark, so a second record has the addresses
+that were taken over from it. Addresses of other programs are never removed.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.vrrp.interface.ledger import Ledger
 
+RECORD, INHERITED_RECORD = "vrrp.json", "vrrp-inherited.json"
 VRRP_MARK: Final = Mark(18)  # that of keepalived, so that each finds what the other has left
 BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
 MAX_DELAY: Final = 0.1  # s by which changes of links may be noticed later while many addresses are added
@@ -59,11 +61,12 @@ class Step(NamedTuple):
 class Addresses:
     """Makes the addresses of the host those that the ledger wants."""
 
-    def __init__(self, table: InterfaceTable, ownership: Ownership) -> None:
+    def __init__(self, table: InterfaceTable, state_directory: str) -> None:
         self.table = table
         self.ledger: Ledger[Place, VirtualAddress] = Ledger()
         self.failed: set[Place] = set()
-        self._ownership = ownership
+        self._ownership = Ownership(state_directory, RECORD)
+        self._inherited = Ownership(state_directory, INHERITED_RECORD)
         self._has_marks = kernel_version() >= IFA_PROTO_SINCE
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._logged = LogOnce()
@@ -76,6 +79,17 @@ class Addresses:
 
     def close(self) -> None:
         self._channel.close()
+
+    def load_records(self, inherited: Sequence[Place]) -> None:
+        """Read the records, and add the addresses that are taken over from keepalived. Blocks."""
+        try:
+            self._ownership.load()
+            self._inherited.load()
+            self._inherited.claim((place.address, place.interface) for place in inherited)
+        except OSError as error:
+            log.warning(f"Cannot use the list of our addresses: {error}; a restart may leave some behind")
+            self._inherited = Ownership("")
+            self._inherited.claim((place.address, place.interface) for place in inherited)
 
     def adopt(self, wanted: Mapping[Place, VirtualAddress]) -> None:
         """Treat these addresses as set, if they are present and ours: the previous process has set them."""
@@ -205,6 +219,8 @@ class Addresses:
         return entry is not None and self._is_ours(place, entry)
 
     def _is_ours(self, place: Place, entry: AddressEntry) -> bool:
+        if self._inherited.owns(place.address, place.interface):
+            return True
         return entry.proto == VRRP_MARK.proto if self._has_marks else self._is_recorded(place)
 
     def _is_recorded(self, place: Place) -> bool:

@@ -7,7 +7,6 @@ from typing import Final
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP
 from keepalive_py.kernel.interface_table import InterfaceTable
 from keepalive_py.kernel.links import Rtnetlink
@@ -24,26 +23,31 @@ from keepalive_py.vrrp.interface.routing import Item, Routing
 from keepalive_py.vrrp.interface.virtual_links import VirtualLinks
 from keepalive_py.vrrp.interface.watcher import STATIC, Watcher
 
-RECORD: Final = "vrrp.json"
 LINKS: Final = " links"  # the owner of the addresses of VMACs; no instance has a name with a blank
 
 
 class HostInterfaces:
-    """See `InterfaceState`. `state_directory` has the records for a start after a crash ("": none)."""
+    """See `InterfaceState`. `state_directory` has the records for a start after a crash ("": none).
+    `inherited`: instances whose addresses keepalived has set."""
 
-    def __init__(self, on_event: Callable[[InterfaceEvent], None], state_directory: str = "") -> None:
+    def __init__(
+        self,
+        on_event: Callable[[InterfaceEvent], None],
+        state_directory: str = "",
+        inherited: Collection[str] = (),
+    ) -> None:
         self.on_event = on_event
         self.settings = InterfaceSettings()
         self.active: dict[str, VrrpInstance] = {}  # masters
         self.table = InterfaceTable(lambda changes: self.watcher.handle(changes))
         self.kernel = Rtnetlink()
-        self._ownership = Ownership(state_directory, RECORD)
+        self._inherited = inherited
         self.gratuitous = GratuitousSender(self.table)
         self.firewall = Firewall()
         self.virtual_links = VirtualLinks(HostRecord(state_directory))
         self.jobs = JobQueue()
         self.state = OwnedState(
-            Addresses(self.table, self._ownership), Routing(self.kernel), self.jobs, self.indexes
+            Addresses(self.table, state_directory), Routing(self.kernel), self.jobs, self.indexes
         )
         self.watcher = Watcher(self)
         self.extra_gratuitous = ExtraGratuitous(self)
@@ -61,7 +65,6 @@ class HostInterfaces:
     ) -> None:
         is_first = not self._is_open
         if is_first:
-            self._ownership.load()
             self.virtual_links.record.load()
             self.table.open()
             self._is_open = True
@@ -76,7 +79,9 @@ class HostInterfaces:
             for instance in settings.instances
             for value in (*instance.virtual_addresses, *instance.excluded_addresses)
         )
-        await self._create_links()
+        self.virtual_links.plan(settings, self.table.links)
+        self._places.clear()
+        await self.jobs.run(self.create_links)
         by_name = {instance.name: instance for instance in settings.instances}
         if is_first:
             self.active = {name: by_name[name] for name in masters if name in by_name}
@@ -165,28 +170,15 @@ class HostInterfaces:
 
     # ------------------------------------------------------------ changes, in order
 
-    async def _create_links(self) -> None:
+    async def create_links(self) -> None:
         """Create VMACs and ipvlan interfaces, and give them their own addresses."""
         links, settings = self.virtual_links, self.settings
-        links.plan(settings, self.table.links)
-        self._places.clear()
         if links.is_used or any(instance.promote_secondaries for instance in settings.instances):
             await self.kernel.run(links.create, dict(self.table.links), settings)
             self.table.read_changes()
             if settings.handles_igmp:
                 await self.kernel.run(self.firewall.redirect_igmp, links.vmac_indexes(self.indexes()))
-            await self.jobs.run(self._apply_link_addresses)
-
-    async def _apply_link_addresses(self) -> None:
-        links = self.virtual_links
-        places = {
-            Place(name, address, length): VirtualAddress(address=address, prefix_length=length)
-            for instance in self.settings.instances
-            for name, address, length in links.own_addresses(
-                instance, self.source_address(instance.interface, Family.INET6)
-            )
-        }
-        await self.state.apply(LINKS, places, ())
+            await self.state.apply(LINKS, _link_places(self), ())
 
     def _applying(self, name: str, instance: VrrpInstance | None) -> Callable[[], Awaitable[None]]:
         """Return the job that sets the state of a master, changes it, or removes it (None)."""
@@ -205,14 +197,12 @@ class HostInterfaces:
         return apply
 
     async def _apply_static(self) -> None:
-        settings = self.settings
-        places = {
-            Place(value.interface or settings.default_interface, value.address, value.prefix_length): value
-            for value in settings.static_addresses
-        }
-        await self.state.apply(STATIC, places, (*settings.static_routes, *settings.static_rules))
+        items: tuple[Item, ...] = (*self.settings.static_routes, *self.settings.static_rules)
+        await self.state.apply(STATIC, _static_places(self.settings), items)
 
     async def _remove_leftovers(self) -> None:
+        inherited = [each for each in self.settings.instances if each.name in self._inherited]
+        self.state.addresses.load_records([place for each in inherited for place in self.places(each)])
         kept = {
             place: value for name in self.active for place, value in self.places(self.active[name]).items()
         }
@@ -247,3 +237,21 @@ class HostInterfaces:
 
 def _routes_and_rules(instance: VrrpInstance) -> tuple[Item, ...]:
     return (*instance.virtual_routes, *instance.virtual_rules)
+
+
+def _static_places(settings: InterfaceSettings) -> dict[Place, VirtualAddress]:
+    return {
+        Place(value.interface or settings.default_interface, value.address, value.prefix_length): value
+        for value in settings.static_addresses
+    }
+
+
+def _link_places(host: HostInterfaces) -> dict[Place, VirtualAddress]:
+    """Return the addresses that VMACs and ipvlan interfaces have in every state."""
+    return {
+        Place(name, address, length): VirtualAddress(address=address, prefix_length=length)
+        for instance in host.settings.instances
+        for name, address, length in host.virtual_links.own_addresses(
+            instance, host.source_address(instance.interface, Family.INET6)
+        )
+    }

@@ -62,11 +62,8 @@ class Routing:
         if not added:
             return
         for item, number in (await self.kernel.run(_execute, "add", added, indexes)).items():
-            if number == 0:
+            if number in (0, errno.EEXIST):  # a previous process may have set it
                 self.ledger.applied[item] = item
-            elif number == errno.EEXIST:
-                if self._logged.is_new(item, "foreign"):
-                    log.warning(f"{describe(item)} was set by another program, keeping it in every state")
             else:
                 self.failed.add(item)
                 if self._logged.is_new(item, str(number)):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
@@ -54,6 +54,8 @@ class VirtualLinks:
             for base in _bases(instance):
                 prefix = settings.vmac_prefix if base == instance.interface else settings.vmac_address_prefix
                 link = _virtual_link(instance, base, prefix, taken)
+                if link.hardware_address:
+                    link = replace(link, name=_find_vmac(link, links) or link.name)
                 taken.add(link.name)
                 self.by_place[instance.name, base] = link
 
@@ -92,6 +94,15 @@ class VirtualLinks:
     def is_used(self) -> bool:
         """Tell whether there is something to create or to undo."""
         return bool(self.by_place or self.record.links or self.record.originals)
+
+    def needs_repair(self, changed: Collection[str], links: Mapping[str, LinkEntry]) -> bool:
+        """Tell whether a change of these links calls for `create`: one of ours is missing, or its base may
+        have another link-local address."""
+        return any(
+            link.name not in links or (link.family is Family.INET6 and link.base in changed)
+            for link in self.by_place.values()
+            if link.base in links and (link.name in changed or link.base in changed)
+        )
 
     def create(self, links: Mapping[str, LinkEntry], settings: InterfaceSettings) -> None:
         """Create the missing interfaces and set the sysctls. Blocks."""
@@ -134,6 +145,16 @@ class VirtualLinks:
         else:
             options |= {"kind": "ipvlan", "ipvlan_mode": 0, "ipvlan_flags": IPVLAN_FLAGS[link.mode]}
         _change("add", f"create the interface {link.name} on {link.base}", **options)
+
+
+def _find_vmac(link: VirtualLink, links: Mapping[str, LinkEntry]) -> str:
+    """Return the name of the interface that has the MAC address on this base already, or "". It is from
+    keepalived or a previous process, and the kernel would not set a second one up."""
+    base = links.get(link.base)
+    above = (entry for entry in links.values() if base is not None and entry.base == base.ifindex)
+    return next(
+        (entry.name for entry in above if entry.hardware_address.hex(":") == link.hardware_address), ""
+    )
 
 
 def _bases(instance: VrrpInstance) -> Iterator[str]:

@@ -59,10 +59,14 @@ class Watcher:
         """Handle changes of links and addresses. A link that went down comes first: it explains why the
         kernel has deleted its IPv6 addresses."""
         down = [name for name in changes.links if self._link_changed(name)]
+        before = {name: self._reported.get(name) for name in changes.links}
         self._report_links(down)
         for deleted in changes.deleted:
             self._handle_deleted(deleted)
         self._report_links(changes.links)
+        changed = {name for name in before if self._reported.get(name) != before[name]}
+        if changed and self.host.virtual_links.needs_repair(changed, self.host.table.links):
+            self.host.jobs.add(self.host.create_links)
 
     # ------------------------------------------------------------ links
 

@@ -62,7 +62,8 @@ class Port:
         settings = self.router.settings
         own = settings.interface or self.instance.vrf
         return (
-            interface in (own, self.endpoint.interface if self.endpoint else None)
+            self.endpoint is None  # it may be the missing VMAC
+            or interface in (own, self.endpoint.interface)
             or (settings.tracks_source and not settings.interface)
             or any(tracked.name == interface for tracked in settings.trackers if tracked.kind == "interface")
         )

@@ -62,12 +62,13 @@ class Speaker:
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
             self._use(new, instances[new.name], kept.get(new.name))
-        self._join_groups()
+        self._join_groups(masters)
         self.adverts.open_sockets(self.ports.values())
         for port in self.ports.values():
             if port.router.settings.name in masters and not port.is_started:
                 port.is_started = True
                 port.router.continue_as_master(self._loop.time())
+        for port in self.ports.values():
             self.evaluate(port)
         self._start_when_due()
 
@@ -94,7 +95,7 @@ class Speaker:
         reason = "removed by a reload" if is_deleted else "replaced by a reload"
         self.notify(messages.StateChanged(name, state, port.router.priority, reason))
 
-    def _join_groups(self) -> None:
+    def _join_groups(self, masters: Collection[str]) -> None:
         """Build the groups again, with the state that they had."""
         states = {name: group.state for name, group in self.groups.items()}
         for port in self.ports.values():
@@ -103,7 +104,8 @@ class Speaker:
         for group in self.settings.groups:
             members = tuple(self.ports[name].router for name in group.members)
             self.groups[group.name] = SyncGroup(group.name, self._host, members)
-            self.groups[group.name].state = states.get(group.name, RouterState.INIT)
+            first = RouterState.MASTER if set(group.members) <= set(masters) else RouterState.INIT
+            self.groups[group.name].state = states.get(group.name, first)
 
     def _start_when_due(self) -> None:
         """Start the routers whose trackers are known, at the end of `vrrp_startup_delay`."""

@@ -140,6 +140,15 @@ def test_a_foreign_address_is_never_removed(host: Host) -> None:
     assert host.addresses() == ["10.0.0.1/24", "10.0.0.100/24"]
 
 
+def test_a_foreign_route_or_rule_is_never_removed(host: Host) -> None:
+    route, rule = "10.9.0.0/16 via 10.0.0.2 dev eth0", "from 10.0.0.100 table 100 priority 5"
+    host.space.ip(f"route add {route}", f"rule add {rule}")
+    host.configure(master := instance("10.0.0.100/24", routes=(route,), rules=(rule,)))
+    host.do(host.interfaces.add_instance_state, master)
+    host.do(host.interfaces.remove_instance_state, master)
+    assert len(host.ip("route", "show", "10.9.0.0/16")) == len(host.ip("rule", "show", "pref", "5")) == 1
+
+
 def test_a_deleted_address_ends_mastership(host: Host) -> None:
     master = instance("10.0.0.100/24", "10.0.0.101/24 no_track")
     host.configure(master)
