@@ -15,9 +15,8 @@ from lab import table
 from lab.daemons import Daemon, Keepalived
 from lab.needs import lacking
 from lab.servers import Server
-from lab.topology import VIP, Topology
+from lab.topology import Topology
 
-from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane.table_managers import Manager, find_managers
 from keepalive_py.lab.live_time import TICK, LiveClock
 from keepalive_py.lab.traffic import Client, Stream
@@ -31,14 +30,11 @@ MAX_INTERRUPTION = 1.0  # s without a new connection
 STREAMS = 20
 HIGH_PRIORITY = -10
 PAUSE = 0.04  # s; about 40 short connections a second
-RUNS_VRRP = hasattr(Options, "run_vrrp")  # else the address is there already
-ADDRESS = "10.99.0.9" if RUNS_VRRP else VIP[4]
+ADDRESS = "10.99.0.9"
 PORTS = (7, 80)  # of long and of short connections
 
 
 def vrrp(priority: int) -> str:
-    if not RUNS_VRRP:
-        return ""
     return f"""
 vrrp_instance one {{
     interface eth0
@@ -96,7 +92,7 @@ def nodes(topology: Topology, tmp_path: Path) -> Iterator[tuple[Daemon, Daemon]]
 
 
 def has_address(topology: Topology) -> bool:
-    return not RUNS_VRRP or ADDRESS in topology.node.output(["ip", "-br", "address", "show", "dev", "eth0"])
+    return ADDRESS in topology.node.output(["ip", "-br", "address", "show", "dev", "eth0"])
 
 
 class Interruption:
@@ -147,8 +143,7 @@ def test_there_and_back_under_load(topology: Topology, nodes: tuple[Daemon, Daem
     Server(topology.hosts[0], "0.0.0.0", 7).be("serve")
     node.start_and_wait()
     eventually(lambda: has_address(topology), within=LONG, what="the address")
-    if RUNS_VRRP:
-        other.start_and_wait()
+    other.start_and_wait()
     before = table.read(topology.node)
 
     for host in (topology.client, topology.hosts[0], topology.switch):

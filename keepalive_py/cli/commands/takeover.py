@@ -20,7 +20,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     old, new = (KEEPALIVE_PY, KEEPALIVED_PROGRAM) if args.back else (KEEPALIVED_PROGRAM, KEEPALIVE_PY)
     replace(find_running(old), new, args.options)
-    print(f"{new.name} (pid {find_running(new).pid}) manages the IPVS table now")
+    print(f"{new.name} (pid {find_running(new).pid}) has taken over")
     return 0
 
 

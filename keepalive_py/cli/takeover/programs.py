@@ -14,10 +14,20 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py.cli import options as command_line
-from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_managers
+from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_managers, read_process
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.vrrp.component import MODULE as VRRP_MODULE
 
-__all__ = ["KEEPALIVE_PY", "KEEPALIVED_PROGRAM", "Program", "Running", "find_running", "run", "uses_systemd"]
+__all__ = [
+    "KEEPALIVE_PY",
+    "KEEPALIVED_PROGRAM",
+    "Program",
+    "Running",
+    "find_pids",
+    "find_running",
+    "run",
+    "uses_systemd",
+]
 
 START_TIMEOUT: Final = 120.0  # s
 POLL_INTERVAL: Final = 0.05  # s
@@ -101,13 +111,11 @@ class Running:
 
 
 def find_running(program: Program) -> Running:
-    """Return the program that manages the table of this network namespace. Raises KeepaliveError."""
-    pids = [manager.pid for manager in find_managers() if manager.name == program.name]
+    """Return the program in this network namespace. Raises KeepaliveError."""
+    pids = find_pids(program)
     if len(pids) != 1 or not pids[0]:
-        several = f"{len(pids)} of them do" if pids else "it does not run"
-        raise KeepaliveError(
-            f"{program.name} does not manage the IPVS table of this network namespace: {several}"
-        )
+        how = f"runs {len(pids)} times" if len(pids) > 1 else "does not run"
+        raise KeepaliveError(f"{program.name} {how} in this network namespace and container")
     pid = pids[0]
     words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1:-1]
     if program.name == OURS:  # the first words are for the interpreter
@@ -115,6 +123,32 @@ def find_running(program: Program) -> Running:
         words = words[next(names.index(name) for name in (OURS, "keepalive_py") if name in names) + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
     return Running(program, pid, words, directory if os.path.isdir(directory) else "/", unit_of(pid))
+
+
+def find_pids(program: Program) -> list[int]:
+    """Return its main processes that manage the IPVS table or run VRRP in this network namespace."""
+    pids = {manager.pid for manager in find_managers() if manager.name == program.name}
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # the process has ended
+            if (path / "ns/net").samefile("/proc/self/ns/net") and is_part_of(program, path):
+                pids.add(parent_of(int(path.name)))
+    return sorted(pids)
+
+
+def is_part_of(program: Program, process: Path) -> bool:
+    """Return whether this folder of /proc is a child of the program's main process. Raises OSError."""
+    if program is KEEPALIVE_PY:
+        words = (process / "cmdline").read_text(errors="replace").split("\0")
+        return words[2:4] == ["-m", VRRP_MODULE] and process.stat().st_uid == os.geteuid()
+    child = read_process(int(process.name))
+    if child is None or child.name != program.name or child.main_pid == child.pid:
+        return False
+    return read_process(parent_of(child.parent)) is None  # else it is about to execute a script
+
+
+def parent_of(pid: int) -> int:
+    """Raises OSError."""
+    return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
 
 
 def unit_of(pid: int) -> str:
@@ -131,10 +165,10 @@ def uses_systemd() -> bool:
 
 def children(pid: int) -> list[int]:
     found = []
-    for path in Path("/proc").glob("[0-9]*/stat"):
+    for path in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if int(path.read_text(errors="replace").rpartition(")")[2].split()[1]) == pid:
-                found.append(int(path.parent.name))
+            if parent_of(int(path.name)) == pid:
+                found.append(int(path.name))
     return found
 
 

@@ -20,6 +20,7 @@ from keepalive_py.cli.takeover.programs import (
     KEEPALIVED_PROGRAM,
     Program,
     Running,
+    find_pids,
     find_running,
     run,
     uses_systemd,
@@ -49,6 +50,8 @@ def replace(old: Running, new: Program, extra: Sequence[str]) -> None:
 
     `extra` are more options for `new`, without systemd. Raises KeepaliveError and OSError, after everything
     was undone."""
+    if pids := find_pids(new):
+        raise KeepaliveError(f"{new.name} (pid {pids[0]}) runs beside {old.program.name}: stop it first")
     arguments = [*new.arguments(old.words), *extra]
     step("Checking the configuration")
     os.chdir(old.directory)
@@ -65,6 +68,7 @@ def replace(old: Running, new: Program, extra: Sequence[str]) -> None:
         undo.callback(old.resume)
         undo.callback(step, f"Undoing: {old.program.name} continues")
         old.stop()
+        bridge.discard_received()
         files = move_pid_files(old, undo)
         step(f"Starting {new.name}")
         undo.callback(kill_if_running, new)
@@ -109,7 +113,8 @@ def speaks_vrrp() -> bool:
 
 
 def step(text: str) -> None:
-    print(text, flush=True)
+    with contextlib.suppress(OSError):  # the terminal was closed
+        print(text, flush=True)
 
 
 @contextlib.contextmanager
@@ -173,7 +178,7 @@ def start(new: Program, arguments: Sequence[str], old: Running, is_ready: Callab
 
 
 def is_ready(program: Program, config: Config, options: Options) -> bool:
-    """Return whether the program manages the table; ours has also compared it."""
+    """Return whether the program runs; ours has also compared the IPVS table."""
     try:
         find_running(program)
         control = paths(options, config.global_defs).control

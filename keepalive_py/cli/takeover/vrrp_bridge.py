@@ -1,7 +1,7 @@
 """Keep virtual addresses on this node while one VRRP program replaces another.
 
-A program that starts VRRP begins as backup: keepalived even removes the addresses, and only becomes master
-after three advertisement intervals. Meanwhile `VrrpBridge`
+keepalive-py continues as master as soon as it has started. keepalived begins as backup, removes the
+addresses, and only becomes master after three advertisement intervals. Meanwhile `VrrpBridge`
 
 - has the addresses on the loopback interface, so that packets to them still reach the IPVS table, and
 - repeats the last advertisements of the old program, so that no other node becomes master.
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import select
 import socket
 import struct
 import threading
@@ -27,6 +28,7 @@ from keepalive_py.errors import KeepaliveError, WireError
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange, Mark
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.vrrp.handover import offer_master
 from keepalive_py.wire import vrrp
 
 __all__ = ["VrrpBridge"]
@@ -91,6 +93,7 @@ class VrrpBridge:
                 self._intervals.append(instance.advert_interval)
                 self._addresses += [each for each in present if LOOPBACK not in places[each]]
         self._repetitions: dict[Key, Repetition] = {}
+        self._offers: list[socket.socket] = []
         self._lock = threading.Lock()
         self._is_closed = threading.Event()
         self._socket = open_socket() if self.masters else None
@@ -98,6 +101,7 @@ class VrrpBridge:
     def learn(self) -> None:
         """Wait for an advertisement of each master. Raises KeepaliveError: without it another node would take
         over."""
+        self.discard_received()  # which came before the filter
         missing = self._wait(self.masters, max(self._intervals) + MARGIN, self._remember)
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
@@ -107,9 +111,15 @@ class VrrpBridge:
             )
 
     def __enter__(self) -> VrrpBridge:
+        self._offers = [offer_master(name) for name in self.masters.values()]
         self._change_loopback(adds=True)
         threading.Thread(target=self._repeat, name="VRRP", daemon=True).start()
         return self
+
+    def discard_received(self) -> None:
+        """Forget the frames until now: one of the old program would count as the first of the new one."""
+        while self._socket is not None and select.select([self._socket], [], [], 0)[0]:
+            self._socket.recv(1)
 
     def wait_replaced(self) -> None:
         """Wait until the new program is master everywhere. Raises KeepaliveError."""
@@ -120,6 +130,8 @@ class VrrpBridge:
 
     def __exit__(self, *_error: object) -> None:
         self._is_closed.set()
+        for offer in self._offers:
+            offer.close()
         self._change_loopback(adds=False)
         self._kernel.close()
 
@@ -171,10 +183,6 @@ def open_socket() -> socket.socket:
     channel = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     settings = struct.pack("HL", len(FILTER), ctypes.addressof(program))  # struct sock_fprog
     channel.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, settings)
-    channel.setblocking(False)
-    with contextlib.suppress(BlockingIOError):
-        while True:  # discard what came before the filter
-            channel.recv(1)
     return channel
 
 
