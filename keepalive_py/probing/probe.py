@@ -80,6 +80,7 @@ class ProbeRun:
         "connection",
         "context",
         "deadline",
+        "family",
         "half_open",
         "reactor",
         "reads_left",
@@ -93,7 +94,7 @@ class ProbeRun:
         self.reactor = context.reactor
         self._on_finished = on_finished
         self.slot = NOT_SCHEDULED
-        self._alarm = NO_DEADLINE
+        self.family = 0
         self.target: Endpoint | None = None
         self.address: SockAddr | bytes = ()  # as the type of connection needs it
         self.half_open: HalfOpenCheck | None = None
@@ -107,8 +108,7 @@ class ProbeRun:
         self._awaited = ""
         self._verdict: Verdict | None = None  # known, and TLS is being shut down
         self.reads_left = MAX_READS
-        self.deadline = NO_DEADLINE
-        self._end = NO_DEADLINE
+        self.deadline = self._end = self._alarm = NO_DEADLINE
 
     def start(self, generator: Probe, max_duration: float) -> None:
         self._generator = generator
@@ -182,6 +182,7 @@ class ProbeRun:
             self.connection.close()
         if self.task is not None:
             self.task.cancel()
+        self.reactor.wheel.take(self)  # cheaper now than its alarm later, when no cache has it
         self._reset()
 
     # Events and deadlines.
@@ -248,8 +249,7 @@ class ProbeRun:
             self.limit_time(timeout)
         if self.deadline == NO_DEADLINE:
             raise LocalProbeError(Reason.BUG, "an operation without a time limit")
-        # An earlier alarm stays, even one of an earlier run: a needless wake-up costs less than
-        # moving the alarm each time.
+        # An earlier alarm stays: most probes end before it.
         if self.deadline < self._alarm:
             self._set_alarm()
         return PENDING
@@ -290,9 +290,9 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
         # The address is reused by the next run, unless it may contain the index of an interface,
         # which changes when the interface is created anew.
         run.target = target if interface is None else None
-    family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
+        run.family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
     connection_type = RingConnection if has_ring else Connection
-    connection = connection_type(run.reactor, family, kind, request.source, run.on_progress)
+    connection = connection_type(run.reactor, run.family, kind, request.source, run.on_progress)
     run.connection = connection
     return connection
 
