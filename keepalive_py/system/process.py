@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import fcntl
 import os
 import resource
 from collections.abc import Callable, Iterator
@@ -19,6 +20,8 @@ DEFAULT_UMASK = 0o177
 LOCK_CURRENT_AND_FUTURE = 1 | 2  # MCL_CURRENT | MCL_FUTURE
 COMM_LENGTH = 15
 NAME_FILE = "/proc/self/comm"
+
+DESCRIPTOR_TABLE_SIZE = 1024
 
 Warn = Callable[[str], None]
 
@@ -69,6 +72,10 @@ def raise_descriptor_limit(warn: Warn) -> None:
     if soft != hard:
         with warn_on_error(warn, "raise the limit of open files"):
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    # Grow the table of descriptors now. With threads, each doubling stops the process for up to 35 ms
+    # (synchronize_rcu in expand_fdtable, fs/file.c).
+    with contextlib.suppress(OSError):
+        os.close(fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, min(hard, DESCRIPTOR_TABLE_SIZE) - 1))
 
 
 def apply_scheduling(settings: GlobalDefs, warn: Warn) -> None:

@@ -29,14 +29,15 @@ class DesiredTable:
         self._dataplane = dataplane
         self._overrides = overrides
         self._services: Sequence[ServiceState] = ()
-        self._sharing: tuple[
-            tuple[int, ...], ...
-        ] = ()  # by index: the virtual servers of the same IPVS services
+        # By index: the virtual servers of the same IPVS services.
+        self._sharing: tuple[tuple[int, ...], ...] = ()
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
-        """Compute the table from `services`, which are those of the running configuration, in its order."""
+        """Compute the table from `services`, which are those of the running configuration, in its order. The
+        same list as before stands for the same IPVS services."""
+        if services is not self._services or fwmarks is not self.fwmarks:
+            self._sharing = sharing(self._running.config, fwmarks)
         self._services, self.fwmarks = services, fwmarks
-        self._sharing = sharing(self._running.config, fwmarks)
 
     async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
         """Return the firewall marks for the groups of `config`. In a thread: a group can have 10,000

@@ -21,7 +21,12 @@ from keepalive_py.daemon.balancer.desired_table import DesiredTable
 from keepalive_py.daemon.balancer.event_checks import EventChecks
 from keepalive_py.daemon.balancer.guard_clock import GuardClock
 from keepalive_py.daemon.balancer.health_store import HealthStore
-from keepalive_py.daemon.balancer.reload_changes import find_unchanged, move_services, removed_servers
+from keepalive_py.daemon.balancer.reload_changes import (
+    find_unchanged,
+    keeps_keys,
+    move_services,
+    removed_servers,
+)
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.daemon.balancer.table_task import TableTask
 from keepalive_py.daemon.overrides.store import OverrideStore
@@ -136,7 +141,7 @@ class LoadBalancer:
 
         Virtual servers that did not change stay as they are. The others move to the new configuration in
         batches, so that probes go on; the table waits until all have moved."""
-        config, previous, order = loaded.config, self.running.config, self.services
+        config = loaded.config
         assert config is not None
         event_driven: list[CheckerState] = []
 
@@ -154,9 +159,10 @@ class LoadBalancer:
             names = {vs_name(service.vs) for service in before}
             services = await move_services(config, before, kept, move)
             fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
+            changed = [service for service in services if service not in kept]
+            has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
             self.running.replace(loaded)  # no await up to `activate`: services and configuration must match
-            self.activate(services, fwmarks)
-        changed = [service for service in services if service not in kept]
+            self.activate(self.services if has_same_keys else services, fwmarks)
         self.probes.forget_removed()
         self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
         await self.event_checks.follow(event_driven, config)
@@ -164,12 +170,7 @@ class LoadBalancer:
         self.guards.forget(before)
         self.guards.watch(changed)
         self.statistics.reloads += 1
-        if (
-            config.global_defs == previous.global_defs
-            and config.extensions == previous.extensions
-            and services == order
-            and all(service.vs.group is None for service in changed)
-        ):
+        if has_same_keys:
             for service in changed:
                 self.writer.mark_dirty(self.index[service])
         else:  # services may have to leave the table

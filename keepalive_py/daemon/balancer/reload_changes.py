@@ -29,6 +29,15 @@ def find_unchanged(
     }
 
 
+def keeps_keys(previous: Config, config: Config, changed: Iterable[ServiceState]) -> bool:
+    """Return whether the same virtual servers have the same IPVS services in both configurations."""
+    return (
+        config.global_defs == previous.global_defs
+        and config.extensions == previous.extensions
+        and all(service.vs.group is None for service in changed)
+    )
+
+
 async def move_services(
     config: Config,
     before: Sequence[ServiceState],
