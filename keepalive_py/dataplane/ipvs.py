@@ -11,8 +11,11 @@ order in which they were added; the kernel lists the latest first.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from struct import Struct
 from typing import Any, Final, TypeVar
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
@@ -39,14 +42,12 @@ from keepalive_py.plan.steps import (
     EditService,
     Step,
 )
-from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey, Table
+from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey, Table
 from keepalive_py.system.switch_interval import TimeSlice
 
 CHUNK_SIZE: Final = 512  # messages of one send; larger ones are not faster
 
-S = TypeVar("S")
 T = TypeVar("T")
-D = TypeVar("D")
 
 
 class IpvsDataplane:
@@ -66,6 +67,7 @@ class IpvsDataplane:
         self._socket = IpvsSocket(namespace, buffer)
         self._lock = asyncio.Lock()
         self._time_slice = TimeSlice()
+        self._reader = TableReader(self._socket, self._time_slice)
         self._mainline = mainline
         self.flavour = mainline
 
@@ -139,23 +141,13 @@ class IpvsDataplane:
     # ------------------------------------------------------------ reading
 
     async def read(self) -> Table:
-        entries = await self._dump_table(self._decode_service, self._decode_destination)
-        table = {
-            service.key: ServiceEntry(service, {server.endpoint: server for server in destinations})
-            for service, destinations in entries
-        }
+        async with self._lock:
+            table = await self._reader.read_table(self.flavour)
         if self.flavour.local_addresses:
             for key, entry in table.items():
                 local = tuple(entry.address for entry in await self.local_addresses(key))
                 table[key] = replace(entry, local_addresses=local)
         return table
-
-    def _decode_service(self, payload: memoryview) -> tuple[ServiceKey, Service]:
-        service = wire.decode_service(payload, self.flavour)
-        return service.key, service
-
-    def _decode_destination(self, payload: memoryview, family: Family) -> Destination:
-        return wire.decode_destination(payload, family, self.flavour)
 
     async def local_addresses(self, key: ServiceKey) -> list[wire.LocalAddress]:
         """Return the local addresses of a service with their use. Only FULLNAT kernels have any."""
@@ -167,27 +159,8 @@ class IpvsDataplane:
             return await self._dump(Command.GET_LOCAL, wire.encode_key(key), decode)
 
     async def counters(self) -> dict[ServiceKey, ServiceCounters]:
-        entries = await self._dump_table(_decode_service_counters, _decode_destination_counters)
-        return {
-            key: ServiceCounters(counters, dict(destinations)) for (key, counters), destinations in entries
-        }
-
-    async def _dump_table(
-        self,
-        decode_service: Callable[[memoryview], tuple[ServiceKey, S]],
-        decode_destination: Callable[[memoryview, Family], D],
-    ) -> list[tuple[S, list[D]]]:
         async with self._lock:
-            await self._socket.rebind_family()
-            entries = []
-            for key, service in await self._dump(Command.GET_SERVICE, b"", decode_service):
-
-                def decode(payload: memoryview, family: Family = key.family) -> D:
-                    return decode_destination(payload, family)
-
-                latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
-                entries.append((service, latest_first[::-1]))
-            return entries
+            return await self._reader.read_counters()
 
     async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
         return await self._socket.dump(command, payload, decode, self._time_slice)
@@ -287,6 +260,56 @@ def _inexpressible(error: Inexpressible) -> Outcome:
     return Outcome(errno.EINVAL if isinstance(error, OutOfRange) else errno.EOPNOTSUPP, "")
 
 
+class TableReader:
+    """Reads all services with their destinations. Calls must not interleave.
+
+    A service whose settings are those of the last reading is the same object again. To compare the bytes
+    takes a tenth of the time of decoding them, and `diff` skips the same object."""
+
+    def __init__(self, socket: IpvsSocket, time_slice: TimeSlice) -> None:
+        self._socket = socket
+        self._time_slice = time_slice
+        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}  # with a hash of the destinations
+        self._layouts: dict[int, Struct] = {}  # by the length of a message
+
+    async def read_table(self, flavour: Flavour) -> dict[ServiceKey, ServiceEntry]:
+        await self._socket.rebind_family()
+        services = await self._dump(Command.GET_SERVICE, b"", partial(wire.decode_service, flavour=flavour))
+        self._known = {service.key: await self._read_entry(service, flavour) for service in services}
+        return {key: entry for key, (_, entry) in self._known.items()}
+
+    async def _read_entry(self, service: Service, flavour: Flavour) -> tuple[int, ServiceEntry]:
+        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(service.key), bytes)
+        digest = hash(tuple(map(self._strip_counters, latest_first)))
+        known = self._known.get(service.key)
+        if known is not None and known[0] == digest and known[1].service == service:
+            return known
+        destinations = {}
+        for message in reversed(latest_first):
+            with contextlib.suppress(wire.Foreign):  # as `IpvsSocket.dump` does
+                server = wire.decode_destination(memoryview(message), service.key.family, flavour)
+                destinations[server.endpoint] = server
+            await self._time_slice.checkpoint()
+        return digest, ServiceEntry(service, destinations)
+
+    def _strip_counters(self, message: bytes) -> tuple[bytes, ...]:
+        if len(message) not in self._layouts:
+            self._layouts[len(message)] = wire.settings_layout(memoryview(message))
+        return self._layouts[len(message)].unpack(message)
+
+    async def read_counters(self) -> dict[ServiceKey, ServiceCounters]:
+        await self._socket.rebind_family()
+        counters = {}
+        for key, total in await self._dump(Command.GET_SERVICE, b"", _decode_service_counters):
+            decode = partial(_decode_destination_counters, family=key.family)
+            latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
+            counters[key] = ServiceCounters(total, dict(reversed(latest_first)))
+        return counters
+
+    async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
+        return await self._socket.dump(command, payload, decode, self._time_slice)
+
+
 def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
     """Cut the steps into chunks of at most CHUNK_SIZE.
 
@@ -325,9 +348,8 @@ def _positions_to_repeat(steps: Sequence[Step], outcomes: Mapping[int, Outcome])
 # ---------------------------------------------------------------- messages to values
 
 
-def _decode_service_counters(payload: memoryview) -> tuple[ServiceKey, tuple[ServiceKey, Counters]]:
-    key = wire.decode_key(payload)
-    return key, (key, Counters(*wire.decode_service_traffic(payload)))
+def _decode_service_counters(payload: memoryview) -> tuple[ServiceKey, Counters]:
+    return wire.decode_key(payload), Counters(*wire.decode_service_traffic(payload))
 
 
 def _decode_destination_counters(payload: memoryview, family: Family) -> tuple[Endpoint, Counters]:

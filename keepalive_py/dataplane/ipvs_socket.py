@@ -130,8 +130,10 @@ class IpvsSocket:
             for answer in answers:
                 # An entry with foreign values is not ours. If it takes the place of one of ours, adding that
                 # one fails with EEXIST, and the entry is edited.
-                with contextlib.suppress(Foreign):
+                try:
                     decoded.append(decode(answer))
+                except Foreign:
+                    continue
                 await time_slice.checkpoint()
         return decoded
 

@@ -136,6 +136,20 @@ def send_datagram(address: str, port: int) -> None:
         sender.sendto(b"twelve bytes", (address, port))
 
 
+async def test_a_service_is_decoded_again_only_if_its_settings_changed(plane: IpvsDataplane) -> None:
+    key = virtual("127.0.0.1", 5355, Protocol.UDP)
+    rs = Destination(endpoint("127.0.0.1", 5356))
+    await plane.apply([AddService(service(key)), AddDestination(key, rs)])
+    first = (await plane.read())[key]
+    send_datagram("127.0.0.1", 5355)
+    assert (await plane.counters())[key].destinations[rs.endpoint].inactive_connections == 1
+    assert (await plane.read())[key] is first
+    ipvsadm("-e", "-u", "127.0.0.1:5355", "-r", "127.0.0.1:5356", "-m", "-x", "7")
+    assert (await plane.read())[key].destinations[rs.endpoint].u_threshold == 7
+    ipvsadm("-E", "-u", "127.0.0.1:5355", "-s", "sed")
+    assert (await plane.read())[key].service.scheduler == "sed"
+
+
 async def test_counters_follow_the_traffic(plane: IpvsDataplane) -> None:
     """The kernel adds up what its processors counted every two seconds."""
     key = virtual("127.0.0.1", 5353, Protocol.UDP)

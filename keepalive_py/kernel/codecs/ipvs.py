@@ -29,7 +29,11 @@ from keepalive_py.config.model import (
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs.netlink import (
+    ATTRIBUTE,
+    ATTRIBUTE_TYPE,
+    GENERIC,
     Attributes,
+    aligned,
     attribute,
     attributes,
     generic_attributes,
@@ -78,6 +82,7 @@ SVC_STATS64 = 12
 DEST_ADDR, DEST_PORT, DEST_FORWARDING, DEST_WEIGHT, DEST_UPPER, DEST_LOWER = range(1, 7)
 DEST_ACTIVE, DEST_INACTIVE, DEST_PERSISTENT, DEST_STATS = range(7, 11)
 DEST_FAMILY, DEST_STATS64, DEST_TUNNEL_TYPE, DEST_TUNNEL_PORT, DEST_TUNNEL_FLAGS = range(11, 16)
+DEST_COUNTERS: Final = (DEST_ACTIVE, DEST_INACTIVE, DEST_PERSISTENT, DEST_STATS, DEST_STATS64)
 # IPVS_STATS_ATTR_*, in the order of Traffic: from CONNS to OUTBPS
 STATS = range(1, 11)
 # IPVS_DAEMON_ATTR_*
@@ -330,6 +335,21 @@ def decode_destination(payload: memoryview, family: Family, flavour: Flavour = M
         )
     except KeyError as error:
         raise WireError(f"IPVS: destination without attribute {error}") from None
+
+
+def settings_layout(payload: memoryview) -> struct.Struct:
+    """Return the layout that unpacks a NEW_DEST message without its counters. It suits all messages of this
+    length from the same kernel. Raises WireError."""
+    _nest(payload, DEST)  # checks the lengths
+    offset = GENERIC.size + ATTRIBUTE.size
+    layout, end = "=", 0  # of the last counter
+    while offset < len(payload):
+        length, kind = ATTRIBUTE.unpack_from(payload, offset)
+        if kind & ATTRIBUTE_TYPE in DEST_COUNTERS:
+            layout += f"{offset - end}s{length}x"
+            end = offset + length
+        offset += aligned(length)
+    return struct.Struct(f"{layout}{len(payload) - end}s")
 
 
 def decode_endpoint(payload: memoryview, family: Family) -> Endpoint:
