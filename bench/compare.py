@@ -1,6 +1,6 @@
 """Compares keepalive-py with keepalived: the same files, the same servers, in one run.
 
-    bench/compare.py [--servers 10000] [--seconds 10]
+    bench/compare.py [--servers 10000] [--seconds 10] [--reloads 1000]
 
 It prints a table with the CPU time of checks, starts, reloads and `-t`, the memory, and the longest pause of
 the checks during a reload. While checks are measured both programs run at the same time, so that a busy
@@ -11,6 +11,8 @@ With 10,000 real servers it takes minutes, because a reload of keepalived 2.2.7 
 Where the kernel has IPVS (in tests/kernel/boot, as root) both use it. Elsewhere keepalive-py keeps its table
 in memory, and cc(1) builds bench/ipvs_standin.c, which answers keepalived instead of IPVS. `--real-time`
 gives all processes real-time priority, for a busy machine. Exit status 1: a ratio is above its limit.
+
+A kernel in user mode maps each page by itself: for 100,000 real servers raise vm.max_map_count on its host.
 """
 
 from __future__ import annotations
@@ -28,7 +30,11 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+
+from keepalive_py.cli.takeover.programs import children
+from keepalive_py.lab.namespace import Namespace
 
 HERE = Path(__file__).resolve().parent
 IPVS = Path("/proc/net/ip_vs")
@@ -65,20 +71,21 @@ class Row:
 
     def __str__(self) -> str:
         note = f" (limit {self.limit:g})" if self.exceeds_limit else ""
-        theirs, ours = (f"{value:.3g} {self.unit}" for value in (self.theirs, self.ours))
+        theirs, ours = (f"{float(f'{value:.3g}'):,g} {self.unit}" for value in (self.theirs, self.ours))
         return f"| {self.name} | {theirs} | {ours} | {self.ratio:.2f}{note} |"
 
 
 class Server:
     """bench/acceptor.py in a process of its own."""
 
-    def __init__(self, kind: str, port: int, directory: Path) -> None:
+    def __init__(self, kind: str, daemon: Daemon, directory: Path) -> None:
+        port = PORTS[daemon.name]
         counts = directory / f"counts-{port}"
         counts.write_bytes(bytes(16))
         with counts.open("r+b") as file:
             self._counts = memoryview(mmap.mmap(file.fileno(), 16)).cast("Q")
         command = [sys.executable, str(HERE / "acceptor.py"), kind.lower(), str(port), str(counts)]
-        self._process = subprocess.Popen(command)
+        self._process = daemon.spawn(command)
 
     @property
     def accepted(self) -> int:
@@ -101,6 +108,9 @@ class Daemon:
 
     def __init__(self, name: str, directory: Path) -> None:
         self.name = name
+        self.spawn: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
+        if IPVS.exists():  # two programs cannot share a table
+            self.spawn = partial(Namespace(name).call, subprocess.Popen)
         self._config = directory / f"{name}.conf"
         self._log = directory / f"{name}.log"
         self._environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
@@ -141,7 +151,7 @@ class Daemon:
     def running(self) -> Iterator[None]:
         with self._log.open("w") as log:
             command = self.command + self._arguments
-            self._process = subprocess.Popen(command, stdout=log, stderr=log, env=self._environment)
+            self._process = self.spawn(command, stdout=log, stderr=log, env=self._environment)
         try:
             self.wait_for("Startup complete")
             yield
@@ -160,7 +170,8 @@ class Daemon:
             tail = ""
             while text not in tail:
                 if self._process.poll() is not None or time.monotonic() > deadline:
-                    raise SystemExit(f"{self.name}: no `{text}`:\n{self._log.read_text()[-2000:]}")
+                    status, lines = self._process.returncode, self._log.read_text()[-2000:]
+                    raise SystemExit(f"{self.name}: no `{text}`, exit status {status}:\n{lines}")
                 time.sleep(0.002)
                 tail = tail[-len(text) :] + log.read()
 
@@ -179,8 +190,7 @@ class Daemon:
         return time.monotonic() - began
 
     def _pids(self) -> list[int]:
-        pid = self._process.pid
-        return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
+        return [self._process.pid, *children(self._process.pid)]
 
     def cpu(self) -> float:
         """Return the seconds of CPU time of all processes, from the clock of clock_getcpuclockid(3)."""
@@ -220,7 +230,7 @@ def measure_checks(pair: Pair, kind: str, servers: int, seconds: float, director
         acceptors = []
         for daemon in pair:
             daemon.configure(kind, servers, servers / RATE)
-            acceptors.append(Server(kind, PORTS[daemon.name], directory))
+            acceptors.append(Server(kind, daemon, directory))
             stack.callback(acceptors[-1].close)
             stack.enter_context(daemon.running())
         while min(acceptor.accepted for acceptor in acceptors) < servers:
@@ -274,6 +284,23 @@ def measure_size(pair: Pair, servers: int) -> Iterator[Row]:
         yield Row(f"{servers:,} servers: {name}", theirs, ours, unit, limit)
 
 
+def measure_growth(pair: Pair, servers: int, reloads: int) -> Iterator[Row]:
+    """Reload again and again, and read the memory on the way."""
+    counts = sorted({max(1, reloads // part) for part in (10, 2, 1)})
+    results: tuple[list[float], list[float]] = ([], [])
+    for daemon, values in zip(pair, results, strict=True):
+        daemon.configure("TCP", servers, 86400.0)
+        with daemon.running():
+            for number in range(1, reloads + 1):
+                daemon.configure("TCP", servers, 86400.0, weight=1 + number)
+                daemon.reload()
+                if number in counts:
+                    daemon.cpu_when_idle()
+                    values.append(daemon.memory())
+    for count, theirs, ours in zip(counts, *results, strict=True):
+        yield Row(f"{servers:,} servers: memory after {count:,} reloads", theirs, ours, "MB")
+
+
 def measure_config_test(pair: Pair) -> Iterator[Row]:
     costs = []
     for daemon in pair:
@@ -286,6 +313,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Compare keepalive-py with keepalived.")
     parser.add_argument("--servers", type=int, nargs="+", default=[10_000])
     parser.add_argument("--seconds", type=float, default=10.0, help="for each kind of check")
+    parser.add_argument("--reloads", type=int, default=0, help="measure the memory over so many reloads")
     parser.add_argument("--real-time", action="store_true", help="run before all else (SCHED_RR)")
     arguments = parser.parse_args()
     if shutil.which("keepalived") is None:
@@ -304,6 +332,8 @@ def main() -> int:
             lambda: measure_config_test(pair),
             *[lambda servers=servers: measure_size(pair, servers) for servers in arguments.servers],
         ]
+        if arguments.reloads:
+            parts.append(lambda: measure_growth(pair, first, arguments.reloads))
         print("| | keepalived | keepalive-py | ratio |\n|---|--:|--:|--:|")
         for part in parts:
             for row in part():
