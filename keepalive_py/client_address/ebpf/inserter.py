@@ -212,11 +212,7 @@ class InsertProgram:
             program = self._loaded.programs["toa_tunnel" if interface.is_tunnel else "toa_ethernet"]
             filters.attach(interface, program, FILTER_NAME)
             self.attached.add(interface)
-        absent = names - {interface.name for interface in wanted}
-        if absent:
-            raise KeepaliveError(
-                f"{', '.join(sorted(absent))} is missing, down, or part of another interface"
-            )
+        self.absent = sorted(names - {interface.name for interface in wanted})
         return [interface.name for interface in missing]
 
     def _set_services(self, loaded: programs.LoadedPrograms, configured: set[Endpoint]) -> None:
