@@ -5,13 +5,16 @@ Both versions 2.2.7 and 2.4.3 end with status 5 for each. The instance runs all 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
 from keepalive_py.config.blocks.global_defs import GlobalDefs
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
+from keepalive_py.config.blocks.vrrp.common import StateKeywords
 from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config
 from keepalive_py.net import Family
 
@@ -59,11 +62,31 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        for text in texts:
-            yield Diagnostic(
-                Severity.WARNING, "vrrp-consistency", f"vrrp_instance {instance.name}: {text}",
-                subject=instance.where, exit_class=ExitClass.GENERAL,
-            )  # fmt: skip
+        for text in (*texts, *_undefined_trackers(instance, config)):
+            yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where)
+    for group in config.vrrp_groups.values():
+        for text in _undefined_trackers(group, config):
+            yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where)
+    interfaces = Counter(name for each in config.garp_groups for name in each.interfaces)
+    for name, count in interfaces.items():
+        if count > 1:
+            yield _warning(f"the interface {name} is in more than one garp_group", None)
+
+
+def _warning(text: str, where: Span | None) -> Diagnostic:
+    return Diagnostic(Severity.WARNING, "vrrp-consistency", text, subject=where, exit_class=ExitClass.GENERAL)
+
+
+def _undefined_trackers(block: StateKeywords, config: Config) -> Iterator[str]:
+    for kind, tracked, defined in (
+        ("vrrp_script", block.track_script, list(config.vrrp_scripts)),
+        ("vrrp_track_process", block.track_process, list(config.vrrp_processes)),
+        ("track_file", block.track_file, list(config.track_files)),
+        ("bfd_instance", block.track_bfd, list(config.bfd_instances)),
+    ):
+        for name in (each.name for each in tracked if each.name not in defined):
+            hint = f"; did you mean `{close}`?" if (close := nearest(name, defined)) else ""
+            yield f"there is no {kind} `{name}`, so it is not tracked{hint}"
 
 
 def _preemption(instance: VrrpInstance) -> Iterator[str]:

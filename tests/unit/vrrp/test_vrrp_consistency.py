@@ -66,6 +66,8 @@ STRICT = "vrrp_strict"
         ("", "use_ipvlan", 5),
         ("", "use_ipvlan ipv1 10.0.0.5", 0),
         ("", "virtual_routes {\n default6 via fe80::1 dev eth0\n}", 0),
+        ("", "lvs_sync_daemon_interface eth0", 5),
+        *(("", f"track_{kind} {{\n none\n}}", 5) for kind in ("script", "process", "file", "bfd")),
         ("vrrp_iptables", "", 5),
         (STRICT, "state MASTER\npriority 150", 5),
         (STRICT, "state BACKUP\npriority 255", 5),
@@ -101,3 +103,11 @@ def test_more_addresses_than_an_advert_can_have_are_reported(first: str, count: 
         f"vrrp_instance A {{\n interface eth0\n virtual_router_id 1\n virtual_ipaddress {{\n{lines}\n}}\n}}\n"
     )
     assert loaded(text).exit_status == status
+
+
+def test_a_misspelt_tracker_is_reported_with_the_nearest_name() -> None:
+    script = "vrrp_script haproxy {\n script /bin/true\n}\n"
+    (diagnostic,) = loaded(script + TEXT.format("", "track_script {\n haprxy\n}")).diagnostics
+    assert diagnostic.summary.endswith(
+        "no vrrp_script `haprxy`, so it is not tracked; did you mean `haproxy`?"
+    )

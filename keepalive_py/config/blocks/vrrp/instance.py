@@ -294,7 +294,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         **SCRIPT,
     )  # fmt: skip
     sync_daemon_interface: str | None = keyword(
-        "lvs_sync_daemon_interface", Interface(), default=None, quietly=True,
+        "lvs_sync_daemon_interface", Interface(), default=None,
         deprecated="lvs_sync_daemon in global_defs", doc="Interface of the IPVS sync daemon.",
     )  # fmt: skip
     written: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # names of fields

@@ -16,6 +16,7 @@ def used_interfaces(config: Config) -> Iterator[tuple[str, str]]:
     for instance in config.vrrp_instances.values():
         title = f"vrrp_instance {instance.name}"
         yield instance.interface, title
+        yield instance.vrf or "", f"{title}, vrf"
         for entry in (*instance.virtual_addresses, *instance.excluded_addresses):
             yield entry.interface or "", f"{title}, address {entry.address}"
         for route in instance.virtual_routes:
