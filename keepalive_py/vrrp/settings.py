@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
@@ -9,6 +10,7 @@ from keepalive_py import dataclasses
 from keepalive_py.config.blocks.vrrp.authentication import HmacAuthentication, decode_key
 from keepalive_py.config.blocks.vrrp.common import TRACK_FIELDS, StateKeywords
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.blocks.vrrp.rules import number_rules
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.vrrp_consistency import (
@@ -72,10 +74,13 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
     for group in config.garp_groups:
         arp += [(interface, group.garp_interval) for interface in group.interfaces]
         neighbours += [(interface, group.gna_interval) for interface in group.interfaces]
+    counts: Counter[Family] = Counter()
+    static_rules = tuple(number_rules(config.static_rules, counts))
     return InterfaceSettings(
         instances=tuple(
             dataclasses.replace(
                 instance,
+                virtual_rules=tuple(number_rules(instance.virtual_rules, counts)),
                 accept=accepts_packets(instance, defs),
                 garp_extra=first_set(instance.garp_extra, defs.vrrp_garp_extra_if),
             )
@@ -83,7 +88,7 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
         ),
         static_addresses=config.static_addresses,
         static_routes=config.static_routes,
-        static_rules=config.static_rules,
+        static_rules=static_rules,
         track_groups=tuple((group.name, tuple(group.members)) for group in config.track_groups.values()),
         default_interface=defs.default_interface,
         garp_intervals=tuple(arp),

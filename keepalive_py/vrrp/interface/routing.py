@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal
 
@@ -15,6 +16,7 @@ from keepalive_py.config.blocks.vrrp.options import Interface
 from keepalive_py.config.blocks.vrrp.routes import NextHop, VirtualRoute
 from keepalive_py.config.blocks.vrrp.rules import VirtualRule
 from keepalive_py.errors import KernelError
+from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST
 from keepalive_py.kernel.links import Rtnetlink, iproute
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
@@ -25,6 +27,14 @@ Command = Literal["add", "del"]
 
 RTNH_F_ONLINK: Final = 4
 FIB_RULE_INVERT: Final = 2
+RTM_NEWROUTE: Final = 24
+# pyroute2 has no name for `ip route prepend`.
+ADDITIONS: Final = {
+    "add": "add",
+    "append": "append",
+    "prepend": (RTM_NEWROUTE, NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE),
+}
+TABLES: Final = {"default": 253, "main": 254, "local": 255}  # known without the files of iproute2
 ABSENT: Final = (errno.ENOENT, errno.ESRCH, errno.ENODEV)
 
 
@@ -67,7 +77,8 @@ class Routing:
             else:
                 self.failed.add(item)
                 if self._logged.is_new(item, str(number)):
-                    log.warning(f"Cannot add {describe(item)}: {os.strerror(number)}; retrying")
+                    reason = "no such interface or table" if number == errno.ENODEV else os.strerror(number)
+                    log.warning(f"Cannot add {describe(item)}: {reason}; retrying")
 
     async def restore(self, indexes: Mapping[str, int]) -> list[Item]:
         """Add all items again, and return those that another program had deleted."""
@@ -87,7 +98,8 @@ def _execute(command: Command, items: Iterable[Item], indexes: Mapping[str, int]
         try:
             with iproute(f"{command} {describe(item)}") as route:
                 if isinstance(item, VirtualRoute):
-                    route.route(command, **_route_arguments(item, indexes))
+                    request = ADDITIONS[item.command] if command == "add" else command
+                    route.route(request, **_route_arguments(item, indexes))
                 else:
                     route.rule(command, **_rule_arguments(item))
             results[item] = 0
@@ -95,11 +107,13 @@ def _execute(command: Command, items: Iterable[Item], indexes: Mapping[str, int]
             results[item] = error.errno
         except KeyError:  # there is no such interface, or no table of that name
             results[item] = errno.ENODEV
+        except (ValueError, struct.error):  # pyroute2 cannot encode it; the other items must not wait for it
+            results[item] = errno.EINVAL
     return results
 
 
 def _route_arguments(route: VirtualRoute, indexes: Mapping[str, int]) -> dict[str, Any]:
-    arguments: dict[str, Any] = {"family": int(route.family), **_plain(route.attributes)}
+    arguments: dict[str, Any] = {"family": int(route.family), "type": "unicast", **_plain(route.attributes)}
     if route.destination is None:
         arguments["dst_len"] = 0
     else:
@@ -118,6 +132,16 @@ def _route_arguments(route: VirtualRoute, indexes: Mapping[str, int]) -> dict[st
         arguments["metrics"] = dict(route.metrics)
     if route.next_hops:
         arguments["multipath"] = [dict(_hop_arguments(hop, indexes)) for hop in route.next_hops]
+    return _with_table_number(arguments)
+
+
+def _with_table_number(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Replace the name of a table. Raises KeyError for an unknown one, which pyroute2 takes for `main`."""
+    from pyroute2.netlink.rt_files import RtTablesFile
+
+    name = arguments.get("table")
+    if isinstance(name, str):
+        arguments["table"] = TABLES.get(name) or RtTablesFile().get_rt_id(name)
     return arguments
 
 
@@ -148,4 +172,4 @@ def _rule_arguments(rule: VirtualRule) -> dict[str, Any]:
             arguments[name] = "{}:{}".format(*arguments[name])
     if rule.is_inverted:
         arguments["flags"] = FIB_RULE_INVERT
-    return arguments
+    return _with_table_number(arguments)

@@ -107,7 +107,8 @@ def test_more_addresses_than_an_advert_can_have_are_reported(first: str, count: 
 
 def test_a_misspelt_tracker_is_reported_with_the_nearest_name() -> None:
     script = "vrrp_script haproxy {\n script /bin/true\n}\n"
-    (diagnostic,) = loaded(script + TEXT.format("", "track_script {\n haprxy\n}")).diagnostics
+    found = loaded(script + TEXT.format("", "track_script {\n haprxy\n}"))
+    (diagnostic,) = (each for each in found.diagnostics if each.code == "vrrp-consistency")
     assert diagnostic.summary.endswith(
         "no vrrp_script `haprxy`, so it is not tracked; did you mean `haproxy`?"
     )

@@ -183,8 +183,13 @@ def test_dropped_routes(text: str) -> None:
 def test_deprecated_words_of_routes() -> None:
     used, has_message = read(RouteLine(), "10.9.0.0/16 gw 10.0.0.2 or 10.0.0.2")
     assert has_message
-    assert ("gateway", GATEWAY) in used.attributes
-    assert used.next_hops == (NextHop(gateway=GATEWAY),)
+    assert "gateway" not in dict(used.attributes)
+    assert used.next_hops == (NextHop(gateway=GATEWAY),) * 2
+
+
+def test_a_rule_can_have_a_single_port() -> None:
+    used, _ = read(RuleLine(), "dport 80 table 7 priority 5")
+    assert ("dport_range", (80, 80)) in used.attributes
 
 
 @pytest.mark.parametrize(

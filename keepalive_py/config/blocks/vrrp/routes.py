@@ -25,14 +25,19 @@ TYPES: Final = (
 )  # fmt: skip
 DEFAULTS: Final = ("default", "any", "all")
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
-NUMBERS: Final = ("advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
+NUMBERS: Final = ("mtu", "advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
 # Metrics with the unit of the kernel: milliseconds, rtt in eighths and rttvar in quarters.
 TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
 BOUNDED: Final = {"hoplimit": 255, "quickack": 1}
 WITHOUT_EFFECT: Final = ("ttl-propagate", "fastopen_no_cookie")  # pyroute2 does not know them
 PREFERENCES: Final = {"low": 3, "medium": 0, "high": 1}  # RFC 4191 section 2.1
 PRIORITY_WORDS: Final = ("metric", "priority", "preference")
-IGNORED_WORDS: Final = ("add", "append", "prepend")  # a master adds a route that nobody else has
+COMMANDS: Final = ("add", "append", "prepend")
+# Metrics that the kernel must not adapt with `lock`, and their RTAX_ numbers.
+LOCKABLE: Final = {
+    "mtu": 2, "window": 3, "rtt": 4, "rttvar": 5, "ssthresh": 6, "cwnd": 7, "advmss": 8, "reordering": 9,
+    "hoplimit": 10, "initcwnd": 11, "rto_min": 13, "initrwnd": 14, "congctl": 16,
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +64,7 @@ class VirtualRoute:
     metrics: tuple[tuple[str, int | str], ...] = ()
     next_hops: tuple[NextHop, ...] = ()
     is_on_link: bool = False
+    command: str = "prepend"  # before other routes to the destination, as in keepalived
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
 
@@ -177,6 +183,8 @@ class _RouteReader:
         hop: dict[str, Any] = {}
         if options.word == "or":
             options.report("`or` is deprecated", "write `nexthop via`")
+            if "gateway" in self.attributes:
+                self.hops.append(NextHop(gateway=self.attributes.pop("gateway")))
             hop["gateway"] = self._address()
         while (word := options.peek()) in ("via", "dev", "oif", "weight", "onlink", "realms"):
             options.advance()
@@ -194,12 +202,10 @@ class _RouteReader:
 
     def _read_metric(self) -> bool:
         options, word = self.options, self.options.word
-        if word == "mtu":
-            if options.peek() == "lock":
-                options.advance()
-                self.metrics["lock"] = 1 << 2  # RTAX_MTU
-            self.metrics["mtu"] = options.number(0, UINT32)
-        elif word in NUMBERS:
+        if word in LOCKABLE and options.peek() == "lock":
+            options.advance()
+            self.metrics["lock"] = int(self.metrics.get("lock", 0)) | 1 << LOCKABLE[word]
+        if word in NUMBERS:
             self.metrics[word] = options.number(0, UINT32)
         elif word in BOUNDED:
             self.metrics[word] = options.number(0, BOUNDED[word])
@@ -227,8 +233,10 @@ class _RouteReader:
             self.attributes["type"] = word
         elif word in FAMILIES:
             self.values["family"] = FAMILIES[word]
+        elif word in COMMANDS:
+            self.values["command"] = word
         else:
-            return word in IGNORED_WORDS
+            return False
         return True
 
     def _read_destination(self) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.options import (
@@ -17,10 +19,10 @@ from keepalive_py.config.blocks.vrrp.routes import FAMILIES, PRIORITY_WORDS, num
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Family
 
-__all__ = ["RuleLine", "VirtualRule"]
+__all__ = ["RuleLine", "VirtualRule", "number_rules"]
 
 ACTIONS: Final = ("nop", "blackhole", "prohibit", "unreachable")
 INTERFACES: Final = {"iif": "iifname", "dev": "iifname", "oif": "oifname"}
@@ -40,6 +42,7 @@ class VirtualRule:
     destination: Interface | None = None
     attributes: tuple[tuple[str, Any], ...] = ()
     is_inverted: bool = False
+    has_priority: bool = True  # otherwise `number_rules` gives it one
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
 
@@ -58,6 +61,18 @@ class RuleLine(Kind):
         return value.text
 
 
+def number_rules(rules: Iterable[VirtualRule], counts: Counter[Family]) -> Iterator[VirtualRule]:
+    """Give each rule without a priority a lower one than the last, so that it comes first as with `ip rule
+    add`. `counts` has the number of such rules so far."""
+    for rule in rules:
+        if rule.has_priority:
+            yield rule
+        else:
+            attributes = {**dict(rule.attributes), "priority": DEFAULT_PRIORITY - counts[rule.family]}
+            counts[rule.family] += 1
+            yield replace(rule, attributes=tuple(attributes.items()))
+
+
 class _RuleReader:
     def __init__(self, options: OptionReader, is_static: bool) -> None:
         self.options = options
@@ -74,8 +89,9 @@ class _RuleReader:
             raise BadValue("the rule has no action", word=0, expected="a table, goto, nop, blackhole ...")
         if "priority" not in attributes:
             attributes["priority"] = DEFAULT_PRIORITY
+            self.values["has_priority"] = False
             options.index = 0
-            options.report("the rule has no priority", f"{DEFAULT_PRIORITY} is used")
+            options.report("the rule has no priority", f"such rules count down from {DEFAULT_PRIORITY}")
         if attributes.get("goto", UINT32) <= attributes["priority"]:
             raise BadValue("`goto` must lead to a higher priority than that of the rule", word=0)
         text = words_of(*[word.text for word in options.line.words])
@@ -96,7 +112,7 @@ class _RuleReader:
         elif word == "uidrange":
             attributes["uid_range"] = _read_range(options, UINT32)
         elif word in ("sport", "dport"):
-            attributes[f"{word}_range"] = _read_range(options, 65535)
+            attributes[f"{word}_range"] = _read_range(options, 65535, allows_single=True)
         elif word == "ipproto":
             attributes["ip_proto"] = _read_ip_protocol(options)
         elif word == "tunnel-id":
@@ -170,8 +186,11 @@ class _RuleReader:
         return True
 
 
-def _read_range(options: OptionReader, high: int) -> tuple[int, int]:
-    match = re.fullmatch(r"([0-9]{1,10})-([0-9]{1,10})", options.value("a range, such as 1-9"))
+def _read_range(options: OptionReader, high: int, *, allows_single: bool = False) -> tuple[int, int]:
+    text = options.value("a range, such as 1-9")
+    if allows_single and "-" not in text:
+        text = f"{text}-{text}"
+    match = re.fullmatch(r"([0-9]{1,10})-([0-9]{1,10})", text)
     if match is None or not int(match[1]) <= int(match[2]) <= high:
         raise options.invalid("a range, such as 1-9")
     return int(match[1]), int(match[2])
