@@ -75,9 +75,9 @@ class ScenarioContext:
         )
         self.report.append(f"{event}: {', '.join(delays)}")
 
-    def check_no_loss(self, since: float | None = None) -> None:
-        """Raise LabError if a connection failed since the start of the scenario, or since `since`."""
-        impact = client_impact(self.client.attempts, self.started if since is None else since)
+    def check_no_loss(self, since: float = 0.0) -> None:
+        """Raise LabError if a connection failed since the start of the scenario, and began after `since`."""
+        impact = client_impact([each for each in self.client.attempts if each.began >= since], self.started)
         if impact.failures or impact.resets > MAX_RESETS:
             raise LabError(f"the client lost connections: {impact} {impact.failures}")
 

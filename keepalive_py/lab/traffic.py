@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import time
 from concurrent.futures import Future
@@ -95,7 +96,7 @@ class Client:
         except TimeoutError:
             error = "timeout after connecting" if port else "timeout while connecting"
         except OSError as failure:
-            error = failure.strerror or str(failure)
+            error = os.strerror(failure.errno) if failure.errno else str(failure)
         return Attempt(began, time.monotonic(), server, error, port)
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
