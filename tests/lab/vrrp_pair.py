@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from keepalive_py.cli.takeover.programs import children
 from keepalive_py.lab.daemons import Daemon
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
@@ -137,8 +138,7 @@ class Node:
         """Kill all processes of the daemon, as a crash of the host does."""
         processes = [self.daemon.pid]
         for process in processes:
-            children = Path(f"/proc/{process}/task/{process}/children").read_text()
-            processes += map(int, children.split())
+            processes += children(process)
         for number in (signal.SIGSTOP, signal.SIGKILL):
             for process in processes:
                 with suppress(ProcessLookupError):
