@@ -140,7 +140,7 @@ class Node:
         for process in processes:
             processes += children(process)
         for number in (signal.SIGSTOP, signal.SIGKILL):
-            for process in processes:
+            for process in reversed(processes):  # an orphan would get SIGCONT, and clean up
                 with suppress(ProcessLookupError):
                     os.kill(process, number)
         self.daemon.wait()
