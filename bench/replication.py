@@ -5,7 +5,8 @@
 Needs root and the Debian packages conntrackd, nftables, nginx-light and wrk; makes network namespaces. A
 client opens connections through a node that translates them as FULLNAT does: 1,000 short ones a second, as
 many short ones as it can, and 1,000 a second that last LONG_TIME. conntrackd copies all, keepalive_py only
-those that outlast `copy_after`: the long ones, and short ones that a busy machine delays.
+those that outlast `copy_after`: the long ones, and short ones that a busy machine delays. Two processors
+cannot open 20,000 a second, so for that rate the program sends the packets of both ends itself.
 
 The columns are the processor time per connection of the process that copies, of the one that keeps the
 copies, and the bytes between them, until the last connection has left the kernel's table.
@@ -17,6 +18,7 @@ import asyncio
 import os
 import re
 import socket
+import struct
 import subprocess
 import sys
 import tempfile
@@ -37,6 +39,14 @@ from keepalive_py.system.worker import WorkerProcess
 
 VIP: Final = "192.0.2.10"
 RATE: Final = 1000  # connections per second, unless there are as many as possible
+INJECTED_RATE: Final = 20_000  # connections per second
+SYN, RST, ACK = 2, 4, 16
+SEGMENT: Final = struct.Struct("!BxH4xBB2x4s4sHHIIBBH4x")  # IPv4 and TCP, without checksums
+DISCARD: Final = """
+table ip bench {
+  chain prerouting { type filter hook prerouting priority raw; ip saddr 10.201.0.0/24 drop; }
+}
+"""
 COPY_AFTER: Final = SessionReplication().copy_after  # s
 LONG_TIME: Final = COPY_AFTER + 1  # s
 TICK: Final = 1 / os.sysconf("SC_CLK_TCK")
@@ -48,6 +58,7 @@ table inet bench {
   }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;
+    ip saddr 10.4.0.0/24 EVENTS snat ip prefix to ip saddr map { 10.4.0.0/24 : 10.201.0.0/24 }
     ct original ip daddr 192.0.2.10 EVENTS snat ip to 10.200.1.1-10.200.1.8
   }
 }
@@ -197,6 +208,32 @@ def connect_fast(client: Namespace, seconds: float) -> int:
     return int(re.findall(r"(\d+) requests in", client.output(argv))[0])
 
 
+def inject(client: Namespace, server: Namespace, seconds: float) -> int:
+    """Send the handshake and the server's reset of INJECTED_RATE connections a second; return how many."""
+    raw = (socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
+    virtual, real = socket.inet_aton(VIP), socket.inet_aton("10.3.0.2")
+    with client.call(*raw) as front, server.call(*raw) as back:
+        front.connect(("10.1.0.1", 0))
+        back.connect(("10.3.0.1", 0))
+        started, count = time.monotonic(), 0
+        while (elapsed := time.monotonic() - started) < seconds:
+            if count > elapsed * INJECTED_RATE:
+                time.sleep(0.001)
+                continue
+            count += 1
+            host, port = 1 + count % 250, 1024 + count // 250 % 60000
+            request = (bytes([10, 4, 0, host]), virtual, port, 80)
+            reply = (real, bytes([10, 201, 0, host]), 80, port)
+            for channel, ends, sequence, acknowledged, flags in (
+                (front, request, 1, 0, SYN),
+                (back, reply, 1, 2, SYN | ACK),
+                (front, request, 2, 2, ACK),
+                (back, reply, 2, 2, RST | ACK),
+            ):
+                channel.send(SEGMENT.pack(0x45, 40, 64, 6, *ends, sequence, acknowledged, 0x50, flags, 1000))
+    return count
+
+
 def measure(replication: Replication, seconds: float) -> None:
     client, server, *nodes = namespaces = [Namespace(name) for name in ("client", "server", "node1", "node2")]
     with tempfile.TemporaryDirectory() as home:
@@ -207,11 +244,16 @@ def measure(replication: Replication, seconds: float) -> None:
         client.ip("addr add 10.1.0.2/24 dev eth0", "route add default via 10.1.0.1")
         server.ip("addr add 10.3.0.2/24 dev eth0", "route add default via 10.3.0.1")
         nodes[0].ip("addr add 10.1.0.1/24 dev front", "addr add 10.3.0.1/24 dev back")
+        nodes[0].ip("route add 10.4.0.0/24 via 10.1.0.2")
+        server.output(["nft", "-f", "-"], stdin=DISCARD)
+        client.sysctl("net.ipv4.ip_forward", 0)
         for number, node in enumerate(nodes, 1):
             node.ip(f"addr add 10.9.0.{number}/24 dev peer")
             node.sysctl("net.ipv4.ip_forward", 1)
             node.output(["nft", "-f", "-"], stdin=TRANSLATION.replace("EVENTS", replication.events))
             node.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
+            node.sysctl("net.netfilter.nf_conntrack_tcp_timeout_close", 2)
+            node.sysctl("net.netfilter.nf_conntrack_checksum", 0)
         client.call(Path("/proc/sys/net/ipv4/ip_local_port_range").write_text, "1024 65535")
         config = directory / "nginx.conf"
         config.write_text(NGINX.replace("DIRECTORY", home))
@@ -221,6 +263,7 @@ def measure(replication: Replication, seconds: float) -> None:
             for what, connect in (
                 ("short", lambda: client.run(connect_at(RATE, seconds), limit=seconds * 10)),
                 ("short", lambda: connect_fast(client, seconds)),
+                ("short", lambda: inject(client, server, seconds)),
                 (
                     f"{LONG_TIME:g} s",
                     lambda: client.run(connect_at(RATE, seconds, LONG_TIME), limit=seconds * 10),

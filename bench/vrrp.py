@@ -149,6 +149,7 @@ def failover(name: str, program: type[Daemon]) -> None:
         for _ in range(3):
             with pair(program, 1) as (master, backup):
                 time.sleep(1.5)
+                wait_advert(backup)
                 begun = time.monotonic()
                 if event == "stop":
                     master.send(signal.SIGTERM)
@@ -159,11 +160,18 @@ def failover(name: str, program: type[Daemon]) -> None:
         print(f"{name:13} {event:6} {' '.join(f'{each:.3f}' for each in seconds)} s", flush=True)
 
 
+def wait_advert(daemon: Daemon) -> None:
+    """Wait for the next advert: a death right after one is noticed last."""
+    with daemon.namespace.call(socket.socket, socket.AF_INET, socket.SOCK_RAW, PROTOCOL_VRRP) as channel:
+        channel.settimeout(LIMIT)
+        channel.recv(1)
+
+
 def kill_all(daemon: Daemon) -> None:
     """End all processes at the same moment, as a power failure does."""
     pids = processes(daemon)
     for number in (signal.SIGSTOP, signal.SIGKILL):
-        for pid in pids:
+        for pid in reversed(pids):  # an orphan would get SIGCONT, and resign
             os.kill(pid, number)
 
 
