@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 from strategies import loaded
+
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import load
 
 TEXT = """
 global_defs {{
@@ -112,3 +116,11 @@ def test_a_misspelt_tracker_is_reported_with_the_nearest_name() -> None:
     assert diagnostic.summary.endswith(
         "no vrrp_script `haprxy`, so it is not tracked; did you mean `haproxy`?"
     )
+
+
+def test_a_delay_may_name_a_missing_interface(tmp_path: Path) -> None:
+    file = tmp_path / "keepalived.conf"
+    file.write_text("interface_up_down_delays {\n nosuch0 1\n}\n")
+    found = load(Options(config_file=str(file)))
+    assert found.config is not None
+    assert (len(found.config.link_delays), found.exit_status_of_test) == (1, 0)
