@@ -122,7 +122,10 @@ def test_both_ends_count(lab: ToaLab) -> None:
     wait_for(lab.is_checked, "TOA_CHECK of all servers")
     (read,) = json.loads(lab.get_from_agent("/modules"))
     assert read["state"] == "works"
-    assert read["counters"]["from_segment"] >= 10
+    wait_for(  # the agent reads them at an interval
+        lambda: json.loads(lab.get_from_agent("/modules"))[0]["counters"]["from_segment"] >= 10,
+        "the counters of the real server",
+    )
 
 
 def forged(kind: int, family: int) -> bytes:
