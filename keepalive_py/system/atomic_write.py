@@ -281,7 +281,9 @@ def _open_name(directory: int, name: str, is_directory: bool) -> int:
 
 def write_json(path: Path, value: Any) -> None:
     """Replace the file and create its directory. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
+    if not path.parent.is_dir():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.parent.chmod(0o700)  # the daemon's umask removes the permission to search it
     write_atomic(str(path), json.dumps(value, indent=1).encode() + b"\n", mode=0o644)
 
 
