@@ -29,6 +29,8 @@ from keepalive_py.lab.network import DR_VIP, IPV6_PREFIX, SWITCHES, TUN_VIP, VIP
 from keepalive_py.lab.routing import PROCESSES, RouteWatch, RoutingDaemonProcess
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.lab.web_server import WebServer
+from keepalive_py.system import log
+from keepalive_py.system.process import raise_descriptor_limit
 
 OTHER_SWITCH: Final = 0  # among the numbers of nodes that are next hops of a switch
 
@@ -138,6 +140,7 @@ class Cluster:
         bfd: int = 300,
         make: MakeDaemon = DEFAULT_DAEMON,
     ) -> None:
+        raise_descriptor_limit(log.warning)  # both ends of all connections are in this process
         self.directory, self.kind, self.bfd = directory, kind, bfd
         self.routing_daemons: dict[str, RoutingDaemonProcess] = {}
         self.route_watches: dict[int, RouteWatch] = {}

@@ -19,6 +19,7 @@ from keepalive_py.lab.waiting import LabError, eventually
 ECHO, PUSH = b"e", b"p"
 PORT: Final = 7
 INTERVAL: Final = 1.0  # s between two bytes
+BATCH_COUNT: Final = 10  # in which the connections send during one interval
 STREAM_PIECE: Final = 65536
 FLOW_TIME: Final = 4.0  # s; the kernel calls a UDP flow established after 2 s, and only then it is copied
 OPEN_TIMEOUT: Final = 60.0  # s for all connections
@@ -192,13 +193,11 @@ class LongConnections:
         senders = [each for each in (*self.connections, *self.flows) if each.data != PUSH]
         while True:
             started = time.monotonic()
-            for number, connection in enumerate(senders, 1):
-                if not connection.error:
-                    connection.send()
-                due = started + number * INTERVAL / len(senders)
-                if not number % 10 and due > time.monotonic():
-                    await asyncio.sleep(due - time.monotonic())
-            await asyncio.sleep(max(0.0, started + INTERVAL - time.monotonic()))
+            for batch in range(BATCH_COUNT):
+                for connection in senders[batch::BATCH_COUNT]:
+                    if not connection.error:
+                        connection.send()
+                await asyncio.sleep(started + (batch + 1) * INTERVAL / BATCH_COUNT - time.monotonic())
 
     def all_established(self) -> bool:
         return self.all_answered() and all(

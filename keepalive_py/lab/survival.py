@@ -22,8 +22,8 @@ from keepalive_py.lab.scenarios import client_impact, heading
 from keepalive_py.lab.traffic import Client
 from keepalive_py.lab.waiting import LabError, eventually
 
-SHORT_RATE: Final = 150  # connections per second, if the machine can do it
-SHORT_LANES: Final = 15
+SHORT_RATE: Final = 150  # connections per second
+SHORT_PAUSE: Final = 0.04  # s between two batches of them
 TIMEOUT: Final = 120.0  # s for a condition
 
 
@@ -53,7 +53,7 @@ def open_load(cluster: Cluster) -> Iterator[Load]:
     with contextlib.ExitStack() as stack:
         for connections in long.values():
             stack.enter_context(connections)
-        short = Client(client, VIP, 80, lanes=SHORT_LANES, pause=0, interval=SHORT_LANES / SHORT_RATE)
+        short = Client(client, VIP, 80, rate=SHORT_RATE, pause=SHORT_PAUSE)
         yield Load(long, stack.enter_context(short))
 
 
@@ -150,12 +150,12 @@ def run_step(step: Step, cluster: Cluster, load: Load) -> list[str]:
     cluster.wait_copied()
     for connections in load.long.values():
         connections.forget_silence()
-    started = time.monotonic()
+    started, opened = time.monotonic(), load.short.opened
     step(cluster, load)
     cluster.wait_healthy()
     load.check_alive()
     impact = client_impact(load.short.attempts, started)
-    rate = impact.connections / (time.monotonic() - started)
+    rate = (load.short.opened - opened) / (time.monotonic() - started)
     return [*(f"{kind}: {each}" for kind, each in load.long.items()), f"{impact}, {rate:.0f} a second"]
 
 

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import os
+import contextlib
 import socket
 import time
-from concurrent.futures import Future
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.lab.live_time import within
+from keepalive_py.lab.live_time import MAX_TICK
 from keepalive_py.lab.namespace import LIMIT, Namespace
 from keepalive_py.lab.waiting import eventually
 
 REQUEST: Final = b"GET / HTTP/1.0\r\n\r\n"
 SAMPLE_SIZE: Final = 20  # connections that `wait_servers` looks at
+MAX_CATCH_UP: Final = 1.0  # s of a delay for which a client with a rate opens the missed connections
 
 
 @dataclass(frozen=True)
@@ -30,21 +30,56 @@ class Attempt:
     port: int = 0
 
 
-async def request_name(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> str:
-    """Return the body of the reply: the name of the server."""
-    try:
-        writer.write(REQUEST)
-        reply = await reader.read()
-    finally:
-        writer.close()
-    return reply.rpartition(b"\r\n\r\n")[2].decode()
+class Request:
+    """One connection in progress. `deadline` is in the live time of its client."""
+
+    def __init__(self, target: tuple[str, int], deadline: float) -> None:
+        self._target = target
+        self._deadline = deadline
+        self._began = time.monotonic()
+        self._socket: socket.socket | None = None
+        self._port = 0
+        self._reply = b""
+
+    def poll(self, live_time: float) -> Attempt | None:
+        """Continue without blocking. Return the result if the connection has ended."""
+        server = ""
+        try:
+            server = self._read_name()
+            error = "" if server else "no answer"
+        except BlockingIOError:
+            if live_time < self._deadline:
+                return None
+            error = "timeout after connecting" if self._port else "timeout while connecting"
+        except OSError as failure:
+            error = failure.strerror or str(failure)
+        if self._socket is not None:
+            self._socket.close()
+        return Attempt(self._began, time.monotonic(), server, error, self._port)
+
+    def _read_name(self) -> str:
+        """Return the body of the reply. Raises BlockingIOError until it is complete."""
+        if self._socket is None:
+            family = socket.AF_INET6 if ":" in self._target[0] else socket.AF_INET
+            self._socket = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            with contextlib.suppress(BlockingIOError):
+                self._socket.connect(self._target)
+        if not self._port:
+            self._socket.send(REQUEST)
+            self._port = self._socket.getsockname()[1]
+        while data := self._socket.recv(1024):
+            self._reply += data
+        return self._reply.rpartition(b"\r\n\r\n")[2].decode()
 
 
 class Client:
     """Requests the name of the server at `address`:`port`, again and again inside of its `with` block.
 
-    `lanes`: connections at a time; `pause`: seconds between two of a lane; `interval`: least seconds from
-    the begin of one to that of the next; `timeout`: seconds of live time for a connection and for a reply.
+    Every `pause` seconds it opens connections until `lanes` are open. With `rate` it opens that many a second
+    instead, also while earlier ones hang. `timeout`: seconds of live time for a connection.
+
+    It polls plain sockets: in a user-mode kernel, asyncio's streams take a third of the processor at 150
+    connections a second.
     """
 
     def __init__(
@@ -55,53 +90,53 @@ class Client:
         *,
         lanes: int = 2,
         pause: float = 0.01,
-        interval: float = 0.0,
+        rate: float = 0.0,
         timeout: float = 5.0,
     ) -> None:
         self.namespace = namespace
         self.target = (address, port)
         self.lanes = lanes
         self.pause = pause
-        self.interval = interval
+        self.rate = rate
         self.timeout = timeout
+        self.opened = 0
         self.attempts: list[Attempt] = []
         self._is_running = False
-        self._lanes: list[Future[None]] = []
 
     def __enter__(self) -> Client:
         self._is_running = True
-        loop = self.namespace.loop
-        self._lanes = [asyncio.run_coroutine_threadsafe(self._run_lane(), loop) for _ in range(self.lanes)]
+        self._task = asyncio.run_coroutine_threadsafe(self._run(), self.namespace.loop)
         return self
 
     def __exit__(self, *_: object) -> None:
         self._is_running = False
-        for lane in self._lanes:
-            lane.result(self.timeout + LIMIT)
+        self._task.result(self.timeout + LIMIT)
 
-    async def _run_lane(self) -> None:
-        while self._is_running:
-            attempt = await self._attempt()
-            self.attempts.append(attempt)
-            await asyncio.sleep(max(self.pause, attempt.began + self.interval - attempt.ended))
+    async def _run(self) -> None:
+        requests: list[Request] = []
+        last, live_time, due = time.monotonic(), 0.0, 0.0
+        while self._is_running or requests:
+            now = time.monotonic()
+            live_time += min(now - last, MAX_TICK)
+            due += min(now - last, MAX_CATCH_UP) * self.rate
+            last = now
+            requests = self._poll(requests, live_time)
+            if self._is_running:
+                count = int(due) - self.opened if self.rate else self.lanes - len(requests)
+                self.opened += count
+                new = [Request(self.target, live_time + self.timeout) for _ in range(count)]
+                requests += self._poll(new, live_time)
+            await asyncio.sleep(self.pause)
 
-    async def _attempt(self) -> Attempt:
-        began = time.monotonic()
-        server, error, port = "", "", 0
-        try:
-            reader, writer = await within(self.timeout, self._connect())
-            port = writer.get_extra_info("sockname")[1]
-            server = await within(self.timeout, request_name(reader, writer))
-            error = "" if server else "no answer"
-        except TimeoutError:
-            error = "timeout after connecting" if port else "timeout while connecting"
-        except OSError as failure:
-            error = os.strerror(failure.errno) if failure.errno else str(failure)
-        return Attempt(began, time.monotonic(), server, error, port)
-
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        family = socket.AF_INET6 if ":" in self.target[0] else socket.AF_INET
-        return await asyncio.open_connection(*self.target, family=family)
+    def _poll(self, requests: list[Request], live_time: float) -> list[Request]:
+        """Record the connections that have ended, and return the others."""
+        pending = []
+        for request in requests:
+            if attempt := request.poll(live_time):
+                self.attempts.append(attempt)
+            else:
+                pending.append(request)
+        return pending
 
     def errors(self, since: float = 0.0) -> list[Attempt]:
         return [attempt for attempt in self.attempts if attempt.error and attempt.began >= since]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from typing import Final
@@ -15,45 +14,57 @@ MAX_CLIENTS: Final = 100_000  # recorded
 
 class WebServer:
     """Listens on port 80 of every address of its namespace. `clients`: address and port of each
-    request."""
+    request. It uses plain sockets for the same reason as `traffic.Client`."""
 
     def __init__(self, namespace: Namespace, name: str) -> None:
         self.namespace = namespace
         self.name = name
         self.clients: list[tuple[str, int]] = []
-        self._listener: asyncio.Server | None = None
+        self._listener: socket.socket | None = None
 
     def start(self) -> None:
-        self.namespace.run(self._start())
+        self.namespace.call(self._start)
 
     def stop(self) -> None:
         """Refuse connections from now on."""
-        self.namespace.run(self._stop())
+        self.namespace.call(self._stop)
 
-    async def _start(self) -> None:
+    def _start(self) -> None:
         if self._listener is None:
-            self._listener = await asyncio.start_server(
-                self._serve, ["0.0.0.0", "::"], 80, backlog=1024, reuse_address=True
+            self._listener = socket.create_server(
+                ("::", 80), family=socket.AF_INET6, backlog=1024, dualstack_ipv6=True
             )
+            self._listener.setblocking(False)
+            self.namespace.loop.add_reader(self._listener, self._accept, self._listener)
 
-    async def _stop(self) -> None:
+    def _stop(self) -> None:
         if self._listener is not None:
-            for listener in self._listener.sockets:
-                # A child that is being forked may have a copy, so that close() alone is not enough.
-                with contextlib.suppress(OSError):
-                    listener.shutdown(socket.SHUT_RDWR)
+            self.namespace.loop.remove_reader(self._listener)
+            # A child that is being forked may have a copy, so that close() alone is not enough.
+            self._listener.shutdown(socket.SHUT_RDWR)
             self._listener.close()
             self._listener = None
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _accept(self, listener: socket.socket) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                connection, (address, port, *_) = listener.accept()
+                self._serve(connection, (address.removeprefix("::ffff:"), port), bytearray())
+
+    def _serve(self, connection: socket.socket, client: tuple[str, int], request: bytearray) -> None:
+        """Reply if the request is complete, and wait for the rest otherwise."""
         try:
-            with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
-                await reader.readuntil(b"\r\n\r\n")
-                if len(self.clients) < MAX_CLIENTS:
-                    self.clients.append(writer.get_extra_info("peername")[:2])
-                writer.write(RESPONSE.format(len(self.name), self.name).encode())
-                await writer.drain()
-        except asyncio.CancelledError:  # the namespace is being closed
+            while data := connection.recv(4096, socket.MSG_DONTWAIT):
+                request += data
+                if b"\r\n\r\n" in request:
+                    if len(self.clients) < MAX_CLIENTS:
+                        self.clients.append(client)
+                    connection.send(RESPONSE.format(len(self.name), self.name).encode())
+                    break
+        except BlockingIOError:
+            self.namespace.loop.add_reader(connection.fileno(), self._serve, connection, client, request)
+            return
+        except (ConnectionError, TimeoutError):
             pass
-        finally:
-            writer.close()
+        self.namespace.loop.remove_reader(connection.fileno())
+        connection.close()
