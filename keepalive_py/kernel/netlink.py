@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterator
+from itertools import repeat
 from typing import Final
 
 from keepalive_py.errors import WireError
@@ -31,6 +32,7 @@ QUEUE_BYTES: Final = 4 << 20
 # The kernel puts at most 32 kB into one datagram of a dump. But before Linux 4.3 an error echoes the whole
 # request, and one with nftables elements has up to 64 kB and its headers.
 DATAGRAM_BYTES: Final = 1 << 17
+NOTIFICATION_BYTES: Final = 8192  # the limit of NLMSG_GOODSIZE
 MAX_SEQUENCE: Final = 0xFFFFFFFF
 
 
@@ -51,6 +53,7 @@ class NetlinkSocket:
         self.port = int(self._socket.getsockname()[0])  # identifies our requests in notifications
         self._buffer = memoryview(bytearray(DATAGRAM_BYTES))
         self._sequence = 0
+        self.overflows = 0  # of the receive queue, seen by `read_batch`
         self._set_queue(SO_RCVBUFFORCE, socket.SO_RCVBUF, queue)
         self._set_queue(SO_SNDBUFFORCE, socket.SO_SNDBUF, QUEUE_BYTES)
 
@@ -121,6 +124,20 @@ class NetlinkSocket:
                 yield None
             else:
                 yield self._buffer[:size]
+
+    def read_batch(self, limit: int) -> list[bytes]:
+        """Return up to `limit` queued notifications, each as a datagram that stays valid. Raises OSError."""
+        batch: list[bytes] = []
+        while len(batch) < limit:
+            try:
+                batch.extend(map(self._socket.recv, repeat(NOTIFICATION_BYTES, limit - len(batch))))
+            except BlockingIOError:
+                break
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:
+                    raise
+                self.overflows += 1
+        return batch
 
     def _receive(self) -> memoryview:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from collections.abc import Iterator
@@ -11,14 +12,22 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.config.blocks.session_replication import PORT
+from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends
+from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Protocol
-from keepalive_py.sessions.replication import peer, replicator, rules, server
-from keepalive_py.sessions.replication.messages import MAX_RECORDS, Settings, Status
+from keepalive_py.sessions.replication import peer, replicator, rules, server, table
+from keepalive_py.sessions.replication.messages import (
+    MAX_RECORDS,
+    Settings,
+    Status,
+    decode_records,
+    join_records,
+)
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 
@@ -54,6 +63,15 @@ class Node:
 
     def add(self, entries: bytes) -> None:
         self.namespace.call(self.table.add, 4, entries)
+
+    def cause_events(self, entries: list[bytes]) -> None:
+        """Create, update and delete entries as another program would."""
+        with contextlib.closing(self.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
+            for size, body in join_records(entries):
+                other.send(changes.create(body, size, 100, 1))
+                other.send(changes.prolong(body, size, 100, 1))
+            for size, body in join_records(extract_ends(entries)):
+                other.send(changes.delete(body, size, 1))
 
     def status(self) -> Status:
         return self.namespace.call(self.replicator.status)
@@ -125,7 +143,7 @@ def test_other_tasks_run_while_closed_connections_are_read(pair: Pair) -> None:
     async def read() -> bool:
         has_run = asyncio.Event()
         asyncio.get_running_loop().call_soon(has_run.set)
-        assert [entry async for batch in node.table.read_all() for entry in batch] == []
+        assert [batch async for batch in node.table.read_all()] == [([], [])]
         return has_run.is_set()
 
     assert node.namespace.run(read())
@@ -147,3 +165,68 @@ def test_a_member_that_has_closed_is_no_buddy(pair: Pair) -> None:
     second.namespace.run(second.replicator.close())
     equal(lambda: first.status().buddy, "", within=TIMEOUT, what="the buddy")
     assert not first.status().is_copied
+
+
+def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
+    node = pair[0]
+    established, closed = TCP_STATES.index("ESTABLISHED"), TCP_STATES.index("CLOSE")
+    kinds = ((Protocol.TCP, established), (Protocol.UDP, 0), (Protocol.TCP, closed)) * 2
+
+    def encode(virtual: bytes) -> list[bytes]:
+        return [
+            RECORDS[4 * n].pack(
+                protocol,
+                CLIENT * n,
+                port,
+                virtual * n,
+                80,
+                LOCAL * n,
+                port + 9,
+                SERVER * n,
+                8000 + virtual[0],
+                state,
+            )
+            for port, (protocol, state) in enumerate(kinds, 2000)
+            for n in (1, 4)  # IPv4 and IPv6
+        ]
+
+    ours = encode(VIP)
+    node.cause_events(ours + encode(socket.inet_aton("198.51.100.1")))
+    opened, ended, lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
+    assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
+    assert sorted(ended) == sorted(extract_ends(record for record in ours if record[-1] != established))
+    assert not lost
+
+
+def test_other_tasks_run_while_events_are_read(pair: Pair) -> None:
+    """A member that answers no pings counts as dead, and all connections are copied again."""
+    node, count = pair[0], 2 * table.EVENT_BATCH_SIZE
+    node.cause_events(decode_records(4, records(count)))
+
+    async def read() -> bool:
+        has_run = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_run.set)
+        assert len((await node.table.read_events({VIP}))[0]) == count
+        return has_run.is_set()
+
+    assert node.namespace.run(read())
+
+
+def test_the_kernel_drops_events_of_copies_and_of_half_open_connections(pair: Pair) -> None:
+    first, _ = pair
+    for _ in range(2):  # the second time prolongs them
+        first.add(records(3))
+    with pytest.raises(ConnectionRefusedError):
+        first.namespace.call(socket.create_connection, (SECOND, 9), TIMEOUT)
+    assert first.table._events.read_batch(10) == []
+
+
+def test_all_connections_are_copied_after_events_were_lost(pair: Pair) -> None:
+    first, second = pair
+    connect(pair)
+    first.add(records(10))
+    with socket.fromfd(first.table._events.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as events:
+        events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
+    first.cause_events(decode_records(4, records(MAX_RECORDS, "CLOSE"))[10:])
+    equal(lambda: second.count("received"), 10, within=TIMEOUT, what="copies")
+    assert first.count("lost_events")

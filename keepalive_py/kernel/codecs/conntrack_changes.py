@@ -1,13 +1,12 @@
-"""ctnetlink: requests that create, prolong, delete and find one tracked connection. Pure.
+"""ctnetlink: requests that create, prolong, delete and find tracked connections. Pure.
 
 A connection that another node had is created with both translations, so that it needs no IPVS connection
 here. Its reply tuple is given as it would be without translation: the kernel marks a direction as translated
 only if the translation changes something. TCP windows are not checked, because this node may see one
 direction only.
 
-The requests are templates with gaps. One `pack` fills those of a request (3 us, against about 300 us with
-pyroute2). Thousands of requests are filled byte by byte with slices, each of which writes one byte of all
-requests: 0.1 us each.
+The requests are templates with gaps. Hundreds of them are filled with slices, each of which writes one byte
+of all requests: 0.1 us for a request, against about 300 us with pyroute2.
 
 Standards: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h.
 """
@@ -16,7 +15,7 @@ from __future__ import annotations
 
 import struct
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import cache
 from operator import itemgetter
 from typing import Final, NamedTuple
@@ -33,8 +32,6 @@ from keepalive_py.kernel.codecs.netlink import (
 )
 from keepalive_py.net import Family, Protocol
 
-__all__ = ["ENDS_RECORDS", "RECORDS", "Ends", "create", "delete", "find", "prolong"]
-
 NEW: Final = 0  # IPCTNL_MSG_CT_NEW
 DELETE: Final = 2  # IPCTNL_MSG_CT_DELETE
 NESTED: Final = 1 << 15  # NLA_F_NESTED
@@ -44,19 +41,30 @@ SEQUENCE: Final = 8  # offset in the header
 BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
 
 
-class Ends(NamedTuple):
-    """Source and destination of a packet. Addresses are packed bytes."""
+# Connections stay packed from the kernel of one node to that of the next: objects double the cost.
+Record = bytes  # the values of a Flow, and the state of TCP or 0
+Ends = bytes  # protocol, source and destination of a packet; the first half of a Record
 
-    protocol: int
-    source: bytes
-    source_port: int
-    destination: bytes
-    destination_port: int
-
-
-# By the size of an address: the values of a Flow and the state of TCP, and those of Ends.
+# By the size of an address.
 RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH{size}sH{size}sHB") for size in (4, 16)}
 ENDS_RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH") for size in (4, 16)}
+# By the length of a Record or of Ends.
+SIZES: Final = {layout.size: size for layouts in (RECORDS, ENDS_RECORDS) for size, layout in layouts.items()}
+_DESTINATIONS: Final = {length: slice(size + 3, 2 * size + 3) for length, size in SIZES.items()}
+
+
+def extract_ends(records: Iterable[Record]) -> list[Ends]:
+    """Return the ends of the clients' packets."""
+    return [record[: len(record) // 2] for record in records]
+
+
+def decode_flow(record: Record) -> Flow:
+    return Flow(*RECORDS[SIZES[len(record)]].unpack(record)[:-1])
+
+
+def select_destinations(records: Iterable[bytes], addresses: Container[bytes]) -> list[bytes]:
+    """Return the records or ends whose destination is one of these addresses."""
+    return [record for record in records if record[_DESTINATIONS[len(record)]] in addresses]
 
 
 class _Gap(NamedTuple):
@@ -92,14 +100,18 @@ def _common_protocol(records: bytes, length: int) -> int:
     return records[0]
 
 
-def prolong(flow: Flow, timeout: int, sequence: int) -> bytes:
-    """Encode a new timeout (s) for an existing entry."""
-    return _prolongation(len(flow.client), flow.protocol).fill(sequence, (*flow, 0, timeout))
+def prolong(records: bytes, size: int, timeout: int, sequence: int) -> bytes:
+    """Encode a new timeout (s) for existing entries. The arguments are those of `create`."""
+    layout = RECORDS[size]
+    template = _prolongation(size, _common_protocol(records, layout.size))
+    return template.fill_all(sequence, (*layout.unpack_from(records), timeout), records, layout.size)
 
 
-def find(ends: Ends, sequence: int) -> bytes:
-    """Encode the request for the entry to which a packet with these ends belongs."""
-    return _request(GET, len(ends.source), ends.protocol).fill(sequence, ends)
+def find(records: bytes, size: int, sequence: int) -> bytes:
+    """Encode the requests for the entries to which packets belong. The arguments are those of `delete`."""
+    layout = ENDS_RECORDS[size]
+    template = _request(GET, size, _common_protocol(records, layout.size))
+    return template.fill_all(sequence, layout.unpack_from(records), records, layout.size)
 
 
 class _Template:
@@ -124,14 +136,12 @@ class _Template:
         self._head = (HEADER.size + form.size, SUBSYSTEM << 8 | command, NLM_F_REQUEST | flags)
         self._columns = tuple(_columns(body, size))
 
-    def fill(self, sequence: int, values: tuple[object, ...]) -> bytes:
-        return HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
-
     def fill_all(self, sequence: int, values: tuple[object, ...], records: bytes, length: int) -> bytes:
         """Return a message for each record of this length, with consecutive sequence numbers. `values` are
         those of the first; the others differ in what is in the records."""
         count = len(records) // length
-        messages = bytearray(self.fill(sequence, values) * count)
+        first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
+        messages = bytearray(first) * count
         step = self._head[0]
         numbers = array("I", range(sequence, sequence + count)).tobytes()
         for i in range(4):

@@ -1,77 +1,75 @@
 """ctnetlink: events of tracked connections. Pure.
 
-The kernel writes events of one kind alike, and each in a datagram of its own. So the attributes of the first
-event of a size are searched, and later ones are read with one `unpack`: session replication reads two events
-for each connection.
+Standards: linux/netfilter/nfnetlink_conntrack.h, linux/filter.h.
 """
 
 from __future__ import annotations
 
-import struct
-from typing import Final, NamedTuple
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-from keepalive_py.kernel.codecs.conntrack import ASSURED, SUBSYSTEM, TUPLE4, TUPLE6, Flow
-from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, ATTRIBUTE_TYPE, HEADER, NETFILTER, aligned
+from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, locate_attributes
+from keepalive_py.kernel.codecs.conntrack import ASSURED, SUBSYSTEM
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    DELETE,
+    PROTOINFO,
+    STATUS,
+    TUPLE_ORIG,
+    TUPLE_REPLY,
+    Record,
+)
+from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 
-STATUS, PROTOINFO = 3, 4  # enum ctattr_type
-DESTROY: Final = struct.pack("=H", SUBSYSTEM << 8 | 2)  # IPCTNL_MSG_CT_DELETE
-ATTRIBUTES: Final = HEADER.size + NETFILTER.size  # offset of the first one
-HEADERS: Final = ">4x2s14x"  # with the type
-TUPLES: Final = {52: TUPLE4, 76: TUPLE6}  # by length
-MAX_LAYOUTS: Final = 256
-
-
-class _Layout(NamedTuple):
-    """How to read an event, and the attribute headers before its status and its state. Those of UDP have no
-    state."""
-
-    form: struct.Struct
-    heads: tuple[bytes, ...]
-
-
-_layouts: dict[int, _Layout] = {}
+ADDRESS_SIZES: Final = {52: 4, 76: 16}  # by the length of a tuple with ports
+TYPE_OFFSET, PORT_OFFSET = 4, 12  # in the header
+ZERO_OFFSET: Final = HEADER.size + 1  # the version of nfnetlink, which is 0
+STATE_OFFSET: Final = 12  # in PROTOINFO: the first attribute in the nest of the protocol
+FIND_ATTRIBUTE: Final = 0xFFFFF00C  # SKF_AD_OFF + SKF_AD_NLATTR
 
 
-def decode_event(datagram: memoryview) -> tuple[bool, Flow, int] | None:
-    """Return whether the connection ended, its ends, and the state of TCP or 0. None: it was never
-    established, or has no ports."""
-    layout = _layouts.get(len(datagram))
-    values = () if layout is None else layout.form.unpack(datagram)
-    if layout is None or values[11::2] != layout.heads:
-        layout = _find_layout(datagram)
-        if layout is None:
-            return None
-        if len(_layouts) < MAX_LAYOUTS:
-            _layouts[len(datagram)] = layout
-        values = layout.form.unpack(datagram)
-    if not values[12] & ASSURED:
+def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
+    """Return a classic BPF program that drops the events caused by the netlink socket with this port, and
+    those of connections that were never established, as in a SYN flood."""
+    port = int.from_bytes(own_port.to_bytes(4, sys.byteorder), "big")  # as BPF loads it
+    return [
+        (0x20, 0, 0, PORT_OFFSET),  # ld [k]
+        (0x15, 8, 0, port),  # jeq k, drop
+        (0x00, 0, 0, HEADER.size + NETFILTER.size),  # ld k
+        (0x01, 0, 0, STATUS),  # ldx k
+        (0x20, 0, 0, FIND_ATTRIBUTE),  # ld nla
+        (0x15, 4, 0, 0),  # jeq k, drop
+        (0x07, 0, 0, 0),  # tax
+        (0x40, 0, 0, ATTRIBUTE.size),  # ld [x + k]
+        (0x45, 0, 1, ASSURED),  # jset k, pass, drop
+        (0x06, 0, 0, 0xFFFFFFFF),  # pass
+        (0x06, 0, 0, 0),  # drop
+    ]
+
+
+def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
+    """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
+    Connections without ports are skipped."""
+    for event, records in decode_groups(events, _find_layout):
+        yield HEADER.unpack_from(event)[1] == SUBSYSTEM << 8 | DELETE, records[0][-1], records
+
+
+def _find_layout(event: bytes) -> Layout | None:
+    attributes = locate_attributes(event)
+    original, length = attributes.get(TUPLE_ORIG, (0, 0))
+    reply, reply_length = attributes.get(TUPLE_REPLY, (0, 0))
+    if length not in ADDRESS_SIZES or reply_length != length:
         return None
-    kind, client, virtual, protocol, client_port, virtual_port, server, local, _, server_port, local_port = (
-        values[:11]
-    )
-    flow = Flow(protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port)
-    return kind == DESTROY, flow, values[14] if len(values) > 13 else 0
+    protocol, client, virtual = _locate_ends(original, ADDRESS_SIZES[length])
+    _, server, local = _locate_ends(reply, ADDRESS_SIZES[length])
+    details, details_length = attributes.get(PROTOINFO, (0, 0))
+    state = details + STATE_OFFSET if details_length > STATE_OFFSET else ZERO_OFFSET
+    headers = expand((TYPE_OFFSET, 2), (original, 2), (details, ATTRIBUTE.size))
+    return Layout([*headers, protocol, state], [protocol, *client, *virtual, *local, *server, state])
 
 
-def _find_layout(datagram: memoryview) -> _Layout | None:
-    offsets: dict[int, int] = {}
-    offset = ATTRIBUTES
-    while offset + ATTRIBUTE.size <= len(datagram):
-        length, kind = ATTRIBUTE.unpack_from(datagram, offset)
-        if length < ATTRIBUTE.size or offset + length > len(datagram):
-            return None
-        offsets[kind & ATTRIBUTE_TYPE] = offset
-        offset += aligned(length)
-    length = ATTRIBUTE.unpack_from(datagram, ATTRIBUTES)[0]
-    end = ATTRIBUTES + 2 * length
-    status, state = offsets.get(STATUS, 0), offsets.get(PROTOINFO, 0)
-    if length not in TUPLES or status < end or (state and state < status):
-        return None
-    form = f"{HEADERS}{TUPLES[length]}{TUPLES[length]}{status - end}x4sI"
-    read = status + 8
-    if state:
-        # the state is the first attribute in the nest of the protocol, one byte
-        form += f"{state - read}x4s8xB"
-        read = state + 13
-    heads = tuple(bytes(datagram[at : at + 4]) for at in (status, state) if at)
-    return _Layout(struct.Struct(f"{form}{len(datagram) - read}x"), heads)
+def _locate_ends(start: int, size: int) -> tuple[int, list[int], list[int]]:
+    """Return the offsets of protocol, source and destination of a tuple (see conntrack.TUPLE4)."""
+    protocol = start + 24 + 2 * size
+    source = expand((start + 12, size), (protocol + 8, 2))
+    return protocol, source, expand((start + 16 + size, size), (protocol + 16, 2))

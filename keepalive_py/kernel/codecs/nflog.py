@@ -6,18 +6,18 @@ Standards: linux/netfilter/nfnetlink_log.h.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
-from keepalive_py.errors import WireError
+from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, locate_attributes, split
 from keepalive_py.kernel.codecs.conntrack_changes import Ends
 from keepalive_py.kernel.codecs.netlink import (
     ATTRIBUTE,
     HEADER,
-    NETFILTER,
     NLM_F_ACK,
+    aligned,
     attribute,
-    attributes,
-    messages,
     netfilter_message,
 )
 from keepalive_py.net import Protocol
@@ -31,9 +31,7 @@ PAYLOAD: Final = 9  # NFULA_PAYLOAD
 # An IPv6 header and the ports, or an IPv4 header with options for 20 bytes. A segment of TCP has as many with
 # its timestamps, so that most messages are alike.
 COPIED_BYTES: Final = 44
-PORTS: Final = struct.Struct(">HH")
-# What follows the first byte of a packet: IPv4 without options, and IPv6.
-ADDRESSES: Final = {0x45: "8xB2x4s4sHH", 0x60: "5xBx16s16sHH"}
+MIN_PACKET_BYTES: Final = 24  # an IPv4 header and the ports
 DONE_BYTES: Final = 20  # the NLMSG_DONE after several packets
 
 
@@ -49,53 +47,44 @@ def bind(group: int, *, threshold: int, delay: int, sequence: int) -> bytes:
     return netfilter_message(CONFIG, NLM_F_ACK, body, resource=group, sequence=sequence)
 
 
-def decode(payload: memoryview) -> Ends | None:
-    """Return the ends of a packet; None if it has no ports. `payload` starts after the nfgenmsg."""
-    try:
-        packet = bytes(attributes(payload).get(PAYLOAD, b""))
-        if packet[0] >> 4 == 4:
-            protocol, source, destination = packet[9], packet[12:16], packet[16:20]
-            start = (packet[0] & 15) * 4
-        else:
-            protocol, source, destination, start = packet[6], packet[8:24], packet[24:40], 40
-        if protocol not in (Protocol.TCP, Protocol.UDP):
-            return None
-        source_port, destination_port = PORTS.unpack_from(packet, start)
-    except (WireError, IndexError, struct.error):
-        return None
-    return Ends(protocol, source, source_port, destination, destination_port)
+def decode_ends(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[Ends]:
+    """Return the ends of the packets with ports, in any order. `reverse`: the destination comes first."""
+    messages: list[bytes] = []
+    for datagram in datagrams:
+        messages += _split_messages(datagram)
+    packets: list[Ends] = []
+    for _, group in decode_groups(messages, partial(_find_layout, reverse=reverse)):
+        packets += group
+    return packets
 
 
-def decode_all(datagram: memoryview) -> list[Ends]:
-    """Return the ends of the packets in a datagram. Nearly always they are alike, and then take 0.5 us each
-    instead of 10."""
-    return _decode_alike(datagram) or [
-        ends
-        for message in messages(datagram)
-        if message.type == PACKET and (ends := decode(message.payload[NETFILTER.size :])) is not None
-    ]
-
-
-def _decode_alike(datagram: memoryview) -> list[Ends]:
-    """Read all messages with the layout of the first one; return [] if one has another."""
-    first = next(messages(datagram))
-    payload = attributes(first.payload[NETFILTER.size :]).get(PAYLOAD, b"") if first.type == PACKET else b""
-    addresses = ADDRESSES.get(payload[0]) if payload and not len(payload) % 4 else None
-    length = HEADER.size + len(first.payload)
+def _split_messages(datagram: bytes) -> list[bytes]:
+    """Return the messages about packets. Most often all of them have the same length."""
+    length = aligned(HEADER.unpack_from(datagram)[0])
     count, rest = divmod(len(datagram), length)
-    if addresses is None or rest not in (0, DONE_BYTES):
-        return []
-    start = length - len(payload) - ATTRIBUTE.size
-    form = f">4s{start - 4}x4sB{addresses}"
-    padding = length - struct.calcsize(form)
-    if padding < 0:
-        return []
-    constants = (bytes(datagram[:4]), bytes(datagram[start : start + 4]), payload[0])
-    found = []
-    for *heads, protocol, source, destination, port, destination_port in struct.iter_unpack(
-        f"{form}{padding}x", datagram[: count * length]
-    ):
-        if tuple(heads) != constants:
-            return []
-        found.append(Ends(protocol, source, port, destination, destination_port))
-    return found
+    table = datagram[: count * length]
+    if rest in (0, DONE_BYTES) and all(table[i::length].count(table[i]) == count for i in range(4)):
+        return split(table, length)
+    messages, offset = [], 0
+    while len(datagram) - offset > DONE_BYTES:
+        length = aligned(HEADER.unpack_from(datagram, offset)[0])
+        messages.append(datagram[offset : offset + length])
+        offset += length
+    return messages
+
+
+def _find_layout(message: bytes, *, reverse: bool) -> Layout | None:
+    start, length = locate_attributes(message).get(PAYLOAD, (0, 0))
+    packet, end = start + ATTRIBUTE.size, start + length
+    if end - packet < MIN_PACKET_BYTES:
+        return None
+    if message[packet] >> 4 == 4:
+        protocol, addresses, size, ports = packet + 9, packet + 12, 4, packet + (message[packet] & 15) * 4
+    else:
+        protocol, addresses, size, ports = packet + 6, packet + 8, 16, packet + 40
+    if message[protocol] not in (Protocol.TCP, Protocol.UDP) or ports + 4 > end:
+        return None
+    source = expand((addresses, size), (ports, 2))
+    destination = expand((addresses + size, size), (ports + 2, 2))
+    ends = destination + source if reverse else source + destination
+    return Layout([*range(start, packet + 1), protocol], [protocol, *ends])

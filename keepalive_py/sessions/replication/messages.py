@@ -9,11 +9,13 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.kernel.codecs.conntrack import Flow
-from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, Ends
+from keepalive_py.kernel.codecs.columns import split
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, SIZES, Record
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them
@@ -38,50 +40,27 @@ class Kind(enum.IntEnum):
     PONG = 19
 
 
-class Entry(NamedTuple):
-    """A connection, with the state of TCP as in enum tcp_conntrack."""
-
-    flow: Flow
-    state: int
-
-
-Records = tuple[int, bytes]  # the size of addresses, and records of one protocol
-
-
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:
     return HEADER.pack(kind, size, len(body)) + body
 
 
-def encode_entries(kind: Kind, entries: Iterable[Entry]) -> Iterator[bytes]:
-    """Return messages with these connections."""
-    groups: dict[tuple[int, int], list[bytes]] = {}
-    for flow, state in entries:
-        size = len(flow.client)
-        groups.setdefault((size, flow.protocol), []).append(RECORDS[size].pack(*flow, state))
-    return (encode(kind, *records) for records in _split(groups))
+def encode_records(kind: Kind, records: Iterable[bytes]) -> Iterator[bytes]:
+    """Return messages with these connections or ends."""
+    return (encode(kind, size, body) for size, body in join_records(records))
 
 
-def decode_entries(size: int, body: bytes) -> list[Entry]:
+def join_records(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield the size of addresses and records of one protocol, as many as fit into a message."""
+    protocol = itemgetter(0)
+    for length, family in groupby(sorted(records, key=len), len):
+        for _, group in groupby(sorted(family, key=protocol), protocol):
+            while body := b"".join(islice(group, MAX_RECORDS)):
+                yield SIZES[length], body
+
+
+def decode_records(size: int, body: bytes) -> list[Record]:
     """Raise struct.error, KeyError if the message is malformed."""
-    return [Entry(Flow(*values), state) for *values, state in RECORDS[size].iter_unpack(body)]
-
-
-def encode_ends(kind: Kind, packets: Iterable[Ends]) -> Iterator[bytes]:
-    """Return messages with these ends."""
-    return (encode(kind, *records) for records in pack_ends(packets))
-
-
-def pack_ends(packets: Iterable[Ends]) -> Iterator[Records]:
-    groups: dict[tuple[int, int], list[bytes]] = {}
-    for ends in packets:
-        size = len(ends.source)
-        groups.setdefault((size, ends.protocol), []).append(ENDS_RECORDS[size].pack(*ends))
-    return _split(groups)
-
-
-def decode_ends(size: int, body: bytes) -> list[Ends]:
-    """Raise struct.error, KeyError if the message is malformed."""
-    return list(map(Ends._make, ENDS_RECORDS[size].iter_unpack(body)))
+    return split(body, RECORDS[size].size)
 
 
 def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
@@ -96,13 +75,6 @@ def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
 
 def decode_addresses(size: int, body: bytes) -> set[bytes]:
     return {body[start : start + size] for start in range(0, len(body), size)}
-
-
-def _split(groups: Mapping[tuple[int, int], list[bytes]]) -> Iterator[Records]:
-    """Yield the records of each size and protocol, as many as fit into a message."""
-    for (size, _), records in groups.items():
-        for start in range(0, len(records), MAX_RECORDS):
-            yield size, b"".join(records[start : start + MAX_RECORDS])
 
 
 @dataclass(frozen=True, slots=True)

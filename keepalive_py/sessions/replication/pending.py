@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from itertools import takewhile
+from collections import deque
+from collections.abc import Iterable, Sequence
+from itertools import islice, repeat
 from typing import Final
 
-from keepalive_py.kernel.codecs.conntrack_changes import Ends
-from keepalive_py.sessions.replication.messages import Entry
-
-Key = tuple[int, bytes, int, bytes, int]  # the values of Ends
+from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends
 
 LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
 
@@ -20,38 +18,38 @@ class PendingChanges:
 
     def __init__(self, copy_after: float) -> None:
         self.copy_after = copy_after
-        self._opened: dict[Key, tuple[float, Entry]] = {}  # with the time when it is due, in that order
-        self._closed: dict[Ends, float] = {}  # the same
+        self._opened: dict[Ends, tuple[float, Record]] = {}  # with the time when it is due, in that order
+        self._closed: deque[tuple[float, set[Ends]]] = deque()  # the same, in batches
         self._reused: list[Ends] = []
 
-    def __contains__(self, entry: Entry) -> bool:
-        """Return whether this is a new connection that is held back."""
-        return entry.flow[:5] in self._opened
+    def exclude_new(self, records: Sequence[Record]) -> list[Record]:
+        """Return the connections that are not held back."""
+        pairs = zip(extract_ends(records), records, strict=True)
+        return [record for ends, record in pairs if ends not in self._opened]
 
-    def open(self, entries: Iterable[Entry], now: float) -> None:
-        due = now + self.copy_after
-        for entry in entries:
-            ends = entry.flow[:5]
-            self._opened[ends] = (due, entry)
-            if ends in self._closed:
-                del self._closed[ends]
-                self._reused.append(Ends(*ends))
+    def update(self, opened: Sequence[Record], closed: Iterable[Ends], now: float) -> None:
+        """Add what the kernel has reported since the last call."""
+        new = extract_ends(opened)
+        self._opened.update(zip(new, zip(repeat(now + self.copy_after), opened), strict=True))
+        ports_in_use = set(new)
+        for _, lingering in self._closed:
+            reused = lingering & ports_in_use
+            lingering.difference_update(reused)
+            self._reused += reused
+        copied = {ends for ends in closed if self._opened.pop(ends, None) is None}
+        self._closed.append((now + LINGER_TIME, copied))
 
-    def close(self, closed: Iterable[Ends], now: float) -> None:
-        due = now + LINGER_TIME
-        for ends in closed:
-            if self._opened.pop(ends, None) is None:
-                self._closed.setdefault(ends, due)
-
-    def take(self, now: float) -> tuple[list[Ends], list[Entry]]:
+    def take(self, now: float) -> tuple[list[Ends], list[Record]]:
         """Remove and return what is due: the ends of connections whose copies have to be deleted, then the
         connections that have to be copied."""
-        ended = [ends for ends, _ in takewhile(lambda item: item[1] <= now, self._closed.items())]
-        due = takewhile(lambda item: item[1][0] <= now, self._opened.items())
-        lasting = [(ends, entry) for ends, (_, entry) in due]
-        for ends in ended:
-            del self._closed[ends]
-        for key, _ in lasting:
-            del self._opened[key]
-        reused, self._reused = self._reused, []
-        return reused + ended, [entry for _, entry in lasting]
+        ended, self._reused = self._reused, []
+        while self._closed and self._closed[0][0] <= now:
+            ended += self._closed.popleft()[1]
+        lasting = []
+        for due, record in self._opened.values():
+            if due > now:
+                break
+            lasting.append(record)
+        for ends in list(islice(self._opened, len(lasting))):
+            del self._opened[ends]
+        return ended, lasting

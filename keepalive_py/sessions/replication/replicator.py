@@ -13,15 +13,16 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.conntrack_changes import Record, select_destinations
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import (
-    Entry,
     Kind,
     Settings,
     Status,
-    decode_entries,
-    encode_ends,
-    encode_entries,
+    decode_records,
+    encode,
+    encode_records,
+    join_records,
 )
 from keepalive_py.sessions.replication.peer import Peer, create_contexts
 from keepalive_py.sessions.replication.pending import PendingChanges
@@ -102,41 +103,40 @@ class Replicator:
         while True:
             await asyncio.sleep(BATCH_TIME)
             with log.guard("copying connections"):
-                self._read_changes()
-                self._send_changes(time.monotonic())
-
-    def _read_changes(self) -> None:
-        opened, closed, lost = self._table.read_events()
-        if lost:
-            self.counters["lost_events"] += 1
-            self._copy_all.set()
-        now = time.monotonic()
-        self._pending.open((entry for entry in opened if entry.flow.virtual in self._virtual), now)
-        self._pending.close((ends for ends in closed if ends.destination in self._virtual), now)
+                opened, closed, lost = await self._table.read_events(self._virtual)
+                if lost:
+                    self.counters["lost_events"] += 1
+                    log.warn_ratelimited(
+                        "Session replication: the kernel dropped events; copying all connections"
+                    )
+                    self._is_copied = False
+                    self._copy_all.set()
+                now = time.monotonic()
+                self._pending.update(opened, closed, now)
+                self._send_changes(now)
 
     def _send_changes(self, now: float) -> None:
         """Tell the buddy of the connections that ended, and copy new ones to it."""
         closed, opened = self._pending.take(now)
         if closed:
             self.counters["ended"] += len(closed)
-            datagrams = [ends for ends in closed if ends.protocol == Protocol.UDP]
-            self._send(encode_ends(Kind.ENDED, closed), encode_ends(Kind.ENDED, datagrams))
+            self._send(Kind.ENDED, closed)
         self._copy(opened)
 
-    def _copy(self, entries: Sequence[Entry]) -> None:
-        if entries:
-            self.counters["copied"] += len(entries)
-            datagrams = [entry for entry in entries if entry.flow.protocol == Protocol.UDP]
-            self._send(encode_entries(Kind.COPY, entries), encode_entries(Kind.COPY, datagrams))
+    def _copy(self, records: Sequence[Record]) -> None:
+        if records:
+            self.counters["copied"] += len(records)
+            self._send(Kind.COPY, records)
 
-    def _send(self, messages: Iterable[bytes], of_datagrams: Iterable[bytes]) -> None:
-        """Send messages to the buddy, and those about UDP to all other members."""
-        of_datagrams = list(of_datagrams)
+    def _send(self, kind: Kind, records: Iterable[bytes]) -> None:
+        """Send records to the buddy, and those of UDP to all other members."""
+        parts = list(join_records(records))
         for peer in self._peers:
-            if peer is self._buddy:
-                peer.send(messages)
-            elif of_datagrams:
-                peer.send(of_datagrams)
+            selected = [
+                (size, body) for size, body in parts if peer is self._buddy or body[0] == Protocol.UDP
+            ]
+            if selected:
+                peer.send(encode(kind, size, body) for size, body in selected)
 
     def _on_member_change(self) -> None:
         """Choose the buddy, and copy everything: a dead member's connections have only one copy left."""
@@ -166,10 +166,9 @@ class Replicator:
 
     async def _copy_table(self, *, copies_too: bool) -> None:
         buddy = self._buddy
-        async for batch in self._table.read_all():
-            entries = (entry for entry, is_used in batch if is_used or copies_too)
-            ours = (entry for entry in entries if entry.flow.virtual in self._virtual)
-            self._copy([entry for entry in ours if entry not in self._pending])
+        async for used, copies in self._table.read_all():
+            ours = select_destinations(used + copies if copies_too else used, self._virtual)
+            self._copy(self._pending.exclude_new(ours))
             if buddy is not None:
                 await buddy.drain()
         self._is_copied = buddy is not None and not self._copy_all.is_set()
@@ -178,11 +177,12 @@ class Replicator:
         """Count the connections for the status; the larger the table, the less often."""
         while True:
             started = time.thread_time()
-            counts: Counter[bool] = Counter()
+            used_count = copy_count = 0
             with contextlib.suppress(KeepaliveError, OSError):  # `_copy_repeatedly` logs the same errors
-                async for batch in self._table.read_all():
-                    counts.update(is_used for entry, is_used in batch if entry.flow.virtual in self._virtual)
-                self._used, self._copies = counts[True], counts[False]
+                async for used, copies in self._table.read_all():
+                    used_count += len(select_destinations(used, self._virtual))
+                    copy_count += len(select_destinations(copies, self._virtual))
+                self._used, self._copies = used_count, copy_count
             interval = (time.thread_time() - started) / MAX_COUNT_DUTY_CYCLE
             await asyncio.sleep(min(max(interval, MIN_COUNT_INTERVAL), MAX_COUNT_INTERVAL))
 
@@ -193,7 +193,7 @@ class Replicator:
         packets = self._table.read_packets()
         if packets:
             self.counters["unknown_packets"] += len(packets)
-            messages = list(encode_ends(Kind.FIND, packets))
+            messages = list(encode_records(Kind.FIND, packets))
             for peer in self._peers:
                 peer.send(messages)
 
@@ -204,4 +204,4 @@ class Replicator:
         if kind is Kind.FOUND:
             self.counters["found"] += added
             if added and peer is not self._buddy:
-                self._copy(decode_entries(size, records))
+                self._copy(decode_records(size, records))

@@ -9,15 +9,15 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from keepalive_py.kernel.codecs.conntrack_changes import decode_flow
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import (
     VERSION,
     Kind,
     Settings,
     decode_addresses,
-    decode_ends,
     encode,
-    encode_entries,
+    encode_records,
 )
 from keepalive_py.sessions.replication.peer import read_messages
 from keepalive_py.sessions.replication.table import ConnectionTable
@@ -96,9 +96,9 @@ class ReplicationServer:
         if kind == Kind.PING:
             return [encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
-            found = self._table.find(decode_ends(size, body))
+            found = self._table.find(size, body)
             self._counters["answered"] += len(found)
-            return encode_entries(Kind.FOUND, found)
+            return encode_records(Kind.FOUND, found)
         if kind == Kind.COPY:
             self._counters["received"] += self._table.add(size, body)
         elif kind == Kind.ENDED:
@@ -108,13 +108,13 @@ class ReplicationServer:
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
         """Send the connections that use these local addresses, and the flows of UDP."""
         async with self._listing:
-            async for batch in self._table.read_all():
-                entries = (
-                    entry
-                    for entry, _ in batch
-                    if len(entry.flow.local) == size
-                    and (entry.flow.local in addresses or entry.flow.protocol == Protocol.UDP)
+            async for used, copies in self._table.read_all():
+                flows = ((record, decode_flow(record)) for record in used + copies)
+                records = (
+                    record
+                    for record, flow in flows
+                    if len(flow.local) == size and (flow.local in addresses or flow.protocol == Protocol.UDP)
                 )
-                writer.writelines(encode_entries(Kind.OURS, entries))
+                writer.writelines(encode_records(Kind.OURS, records))
                 await writer.drain()
         writer.write(encode(Kind.OURS_COMPLETE))

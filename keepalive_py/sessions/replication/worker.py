@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.conntrack_changes import Ends
+from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
 from keepalive_py.sessions.replication import rules
-from keepalive_py.sessions.replication.messages import Settings, Status, Stop, pack_ends
+from keepalive_py.sessions.replication.messages import Settings, Status, Stop, join_records
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -74,9 +74,9 @@ def is_ipvs_loaded() -> bool:
 async def delete_connections(virtual: Collection[bytes]) -> None:
     """Delete the connections to these addresses. Raises KeepaliveError, OSError."""
     with contextlib.closing(ConnectionTable()) as table:
-        async for batch in table.read_all():
-            ends = [Ends(*entry.flow[:5]) for entry, _ in batch if entry.flow.virtual in virtual]
-            for size, records in pack_ends(ends):
+        async for used, copies in table.read_all():
+            ends = extract_ends(select_destinations(used + copies, virtual))
+            for size, records in join_records(ends):
                 table.delete(size, records)
 
 

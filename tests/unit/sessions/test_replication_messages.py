@@ -7,15 +7,16 @@ import struct
 from collections.abc import Iterable
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from pyroute2.netlink.nfnetlink.nfctsocket import nfct_msg
 
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs import nflog
 from keepalive_py.kernel.codecs.conntrack import Flow
-from keepalive_py.kernel.codecs.conntrack_changes import Ends
 from keepalive_py.kernel.codecs.netlink import NLMSG_DONE, attribute, netfilter_message
 from keepalive_py.sessions.replication import messages
-from keepalive_py.sessions.replication.messages import HEADER, Entry, Kind
+from keepalive_py.sessions.replication.messages import HEADER, Kind
 from keepalive_py.sessions.replication.replicator import buddy_of
 
 
@@ -73,29 +74,35 @@ def parts(encoded: Iterable[bytes]) -> list[tuple[int, bytes]]:
     return [(HEADER.unpack_from(each)[1], each[HEADER.size :]) for each in encoded]
 
 
-def test_connections_arrive_as_they_were_sent() -> None:
-    entries = [Entry(each, state) for state, each in enumerate(FLOWS)]
-    received = parts(messages.encode_entries(Kind.COPY, entries))
-    arrived = [entry for size, body in received for entry in messages.decode_entries(size, body)]
-    assert sorted(arrived) == sorted(entries)
+RECORDS = [changes.RECORDS[len(each.client)].pack(*each, state) for state, each in enumerate(FLOWS)]
+
+
+def test_each_message_has_connections_of_one_family_and_protocol() -> None:
+    received = parts(messages.encode_records(Kind.COPY, RECORDS * 2))
+    assert [messages.decode_records(*each) for each in received] == [[record] * 2 for record in RECORDS]
 
 
 def test_a_message_has_a_limited_number_of_connections() -> None:
-    entries = [Entry(FLOWS[0], 3)] * (messages.MAX_RECORDS + 1)
-    received = parts(messages.encode_entries(Kind.COPY, entries))
-    assert [len(messages.decode_entries(*each)) for each in received] == [messages.MAX_RECORDS, 1]
+    received = parts(messages.encode_records(Kind.COPY, RECORDS[:1] * (messages.MAX_RECORDS + 1)))
+    assert [len(messages.decode_records(*each)) for each in received] == [messages.MAX_RECORDS, 1]
 
 
 def test_ends_arrive_as_they_were_sent() -> None:
-    packets = [Ends(*each[:5]) for each in FLOWS]
-    received = parts(messages.encode_ends(Kind.FIND, packets))
-    assert sorted(ends for each in received for ends in messages.decode_ends(*each)) == sorted(packets)
+    received = parts(messages.encode_records(Kind.FIND, changes.extract_ends(RECORDS)))
+    assert [changes.ENDS_RECORDS[size].unpack(body) for size, body in received] == [
+        each[:5] for each in FLOWS
+    ]
+
+
+def test_connections_are_selected_by_their_virtual_address() -> None:
+    assert changes.select_destinations(RECORDS, {FLOWS[0].virtual, FLOWS[2].client}) == RECORDS[:2]
+    assert changes.select_destinations(RECORDS, {FLOWS[2].virtual, FLOWS[0].local}) == RECORDS[2:]
 
 
 @pytest.mark.parametrize(("size", "body"), [(4, b"x"), (5, b""), (16, b"x" * 73)])
 def test_a_malformed_message_raises_what_the_receiver_catches(size: int, body: bytes) -> None:
     with pytest.raises((struct.error, KeyError)):
-        messages.decode_entries(size, body)
+        messages.decode_records(size, body)
 
 
 IPV4 = bytes.fromhex("4500002800004000400600000a0000010a000002") + struct.pack(">HH", 5, 6)
@@ -106,33 +113,36 @@ IPV6 = (
 )
 
 
-@pytest.mark.parametrize("packet", [IPV4, IPV4_OPTIONS, IPV6])
-def test_the_ends_of_a_reported_packet(packet: bytes) -> None:
-    ends = nflog.decode(memoryview(attribute(nflog.PAYLOAD, packet)))
-    assert ends is not None
-    assert (ends.protocol, ends.source_port, ends.destination_port) == (6, 5, 6)
-    assert ends.source[-1:] + ends.destination[-1:] == b"\1\2"
-
-
-def log(*packets: bytes) -> memoryview:
+def log(*packets: bytes) -> bytes:
     """Return a datagram as the kernel sends it."""
     messages = [netfilter_message(nflog.PACKET, 0, attribute(nflog.PAYLOAD, packet)) for packet in packets]
-    return memoryview(b"".join([*messages, netfilter_message(NLMSG_DONE, 0)]))
+    return b"".join([*messages, netfilter_message(NLMSG_DONE, 0) * (len(packets) > 1)])
 
 
-@pytest.mark.parametrize("others", [[IPV4], [IPV4_OPTIONS], [IPV6], [IPV4[:15]]], ids=len)
-def test_the_ends_of_several_packets(others: list[bytes]) -> None:
+@pytest.mark.parametrize("packet", [IPV4, IPV4_OPTIONS, IPV6])
+def test_the_ends_of_a_reported_packet(packet: bytes) -> None:
+    prefix = bytes(15) if packet == IPV6 else bytes([10, 0, 0])
+    pack = changes.ENDS_RECORDS[len(prefix) + 1].pack
+    source, destination = (prefix + b"\1", 5), (prefix + b"\2", 6)
+    assert nflog.decode_ends([log(packet)]) == [pack(6, *source, *destination)]
+    assert nflog.decode_ends([log(packet)], reverse=True) == [pack(6, *destination, *source)]
+
+
+WITHOUT_PORTS = [b"", IPV4[:15], IPV4[:9] + b"\1" + IPV4[10:], IPV4[:20], IPV4_OPTIONS[:24]]
+PACKETS = [IPV4, IPV4_OPTIONS, IPV6, IPV4[:20] + struct.pack(">HH", 7, 8), *WITHOUT_PORTS]
+PADDED = [packet.ljust(nflog.COPIED_BYTES, b"x") for packet in PACKETS]
+
+
+@given(st.lists(st.lists(st.sampled_from(PACKETS + PADDED), min_size=1)))
+def test_the_ends_of_several_packets(datagrams: list[list[bytes]]) -> None:
     """They are the same whether the packets are alike or not."""
-    packets = [IPV4, IPV6, *others, IPV4[:20] + struct.pack(">HH", 7, 8)]
-    alone = [ends for packet in packets for ends in nflog.decode_all(log(packet))]
-    assert [ends.source_port for ends in alone] == [5, 5, *([5] if len(others[0]) > 15 else []), 7]
-    assert nflog.decode_all(log(*packets)) == alone
-    assert nflog.decode_all(log(packets[0], packets[-1])) == [alone[0], alone[-1]]
+    alone = [ends for packets in datagrams for packet in packets for ends in nflog.decode_ends([log(packet)])]
+    assert sorted(nflog.decode_ends(log(*packets) for packets in datagrams)) == sorted(alone)
 
 
-@pytest.mark.parametrize("packet", [b"", IPV4[:15], IPV4[:9] + b"\1" + IPV4[10:], IPV4[:20]])
+@pytest.mark.parametrize("packet", WITHOUT_PORTS)
 def test_a_packet_without_ports_has_no_ends(packet: bytes) -> None:
-    assert nflog.decode(memoryview(attribute(nflog.PAYLOAD, packet))) is None
+    assert nflog.decode_ends([log(packet)]) == []
 
 
 def test_the_buddies_are_a_ring() -> None:

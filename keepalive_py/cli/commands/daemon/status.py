@@ -149,6 +149,8 @@ def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
     yield f"{pluralize(replication['copies_held'], 'connection')} kept for other nodes"
     if refused := replication["events"].get("refused"):
         yield paint("red", f"{refused} refused by the kernel")
+    if overflows := replication["events"].get("lost_events"):
+        yield paint("yellow", f"events lost {pluralize(overflows, 'time')}")
     for address, member in replication["members"].items():
         if not member["is_connected"]:
             yield paint("red", f"{address} {member['error'] or 'is not connected'}")

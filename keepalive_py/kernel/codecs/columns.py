@@ -1,0 +1,81 @@
+"""Decoding of thousands of netlink messages at once. Pure.
+
+The kernel writes messages of one kind alike, so only the first one is parsed. The others are read as a table:
+one slice copies the same byte of all messages.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, compress, groupby
+from typing import NamedTuple
+
+from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, ATTRIBUTE_TYPE, HEADER, NETFILTER, aligned
+
+
+class Layout(NamedTuple):
+    """Offsets in a message. Messages of one length are alike if the bytes at `signature` are equal. The bytes
+    at `record` are the result."""
+
+    signature: Sequence[int]
+    record: Sequence[int]
+
+
+def expand(*fields: tuple[int, int]) -> list[int]:
+    """Return the offset of each byte of fields that are given by offset and length."""
+    return [offset for start, length in fields for offset in range(start, start + length)]
+
+
+def split(data: bytes | bytearray, length: int) -> list[bytes]:
+    """Cut data into records of this length. Raises struct.error if a rest remains."""
+    return list(chain.from_iterable(struct.iter_unpack(f"{length}s", data)))
+
+
+def locate_attributes(message: bytes) -> dict[int, tuple[int, int]]:
+    """Return offset and length of the attributes of a netfilter message, with their headers, by type."""
+    attributes = {}
+    offset = HEADER.size + NETFILTER.size
+    while offset + ATTRIBUTE.size <= len(message):
+        length, kind = ATTRIBUTE.unpack_from(message, offset)
+        if length < ATTRIBUTE.size or offset + length > len(message):
+            break
+        attributes[kind & ATTRIBUTE_TYPE] = (offset, length)
+        offset += aligned(length)
+    return attributes
+
+
+def decode_groups(
+    messages: Iterable[bytes], find_layout: Callable[[bytes], Layout | None]
+) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Yield one message and all records of each group of messages that are alike. Messages without a layout
+    are skipped."""
+    for length, group in groupby(sorted(messages, key=len), len):
+        remaining = list(group)
+        while remaining:
+            example = remaining[-1]
+            layout = find_layout(example)
+            if layout is None:
+                remaining.pop()
+                continue
+            table = b"".join(remaining)
+            records = split(_select(table, length, layout.record), len(layout.record))
+            signatures = _select(table, length, layout.signature)
+            expected = bytes(signatures[-len(layout.signature) :])
+            if signatures == expected * len(remaining):
+                yield example, records
+                break
+            matches = [signature == expected for signature in split(signatures, len(expected))]
+            yield example, list(compress(records, matches))
+            remaining = [
+                message for message, is_alike in zip(remaining, matches, strict=True) if not is_alike
+            ]
+
+
+def _select(table: bytes, length: int, offsets: Sequence[int]) -> bytearray:
+    """Return the bytes at these offsets of each row of this length."""
+    width = len(offsets)
+    selected = bytearray(len(table) // length * width)
+    for column, offset in enumerate(offsets):
+        selected[column::width] = table[offset::length]
+    return selected
