@@ -73,6 +73,7 @@ class Node:
         script.chmod(0o755)
         os.mkfifo(directory / "fifo")
         self._fifo = os.open(directory / "fifo", os.O_RDWR | os.O_NONBLOCK)
+        self.ignored_events: set[str] = set()  # of the FIFO
         self._text = ""
         self._seen = 0
         self._calls = 0
@@ -88,7 +89,7 @@ class Node:
         with suppress(BlockingIOError):
             while data := os.read(self._fifo, 65536):
                 self._text += data.decode()
-        return self._text.splitlines()
+        return [line for line in self._text.splitlines() if self.ignored_events.isdisjoint(line.split())]
 
     def states(self) -> dict[str, str]:
         """Return the last state of each instance."""

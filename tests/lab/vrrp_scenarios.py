@@ -122,6 +122,13 @@ def restart_without_preemption(pair: Pair, steps: Steps) -> None:
     restart(pair, steps, preempts=False)
 
 
+def restart_with_crossing_adverts(pair: Pair, steps: Steps) -> None:
+    """Adverts of the old master are on their way while hundreds of instances preempt. Their number depends on
+    the load of the machine: 0 to 16 in runs of two keepaliveds."""
+    pair.a.ignored_events.add("MASTER_RX_LOWER_PRI")
+    restart(pair, steps)
+
+
 def cut_cable(pair: Pair, steps: Steps) -> None:
     start_both(pair, steps)
     pair.a.set_cable("down")
@@ -209,7 +216,7 @@ SCENARIOS: dict[str, Scenario] = {
     "priority 255": Scenario(owner, restart),
     "sync group": Scenario(group, restart),
     "100 instances": Scenario(several(100), restart),
-    "255 instances": Scenario(several(255), restart),
+    "255 instances": Scenario(several(255), restart_with_crossing_adverts),
     "100 addresses": Scenario(instance(addresses=MANY), restart),
     "1000 addresses": Scenario(instance("virtual_ipaddress_excluded {\n" + MORE + "\n}", MANY), restart),
     "routes": Scenario(
