@@ -123,8 +123,8 @@ def tracked(family: Family) -> Iterator[Session]:
         )  # fmt: skip
 
 
-def entries(family: Family) -> Iterator[memoryview]:
-    """Yield the attributes of each tracked connection. The view is valid until the next.
+def entries(family: Family | None = None) -> Iterator[memoryview]:
+    """Yield the attributes of each tracked connection, of one family or all. The view is valid until the next.
 
     The codec is our own because pyroute2 takes 50 s for 20,000 sessions, and this 0.25 s.
     """

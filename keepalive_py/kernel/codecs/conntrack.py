@@ -62,9 +62,9 @@ class Flow(NamedTuple):
     server_port: int
 
 
-def dump_request(family: Family, sequence: int) -> bytes:
-    """Encode the request for the table of one address family."""
-    return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family=family, sequence=sequence)
+def dump_request(family: Family | None, sequence: int) -> bytes:
+    """Encode the request for the table of one address family, or of all."""
+    return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family=family or 0, sequence=sequence)
 
 
 def decode(raw: memoryview | bytes, start: int) -> Flow | None:

@@ -25,7 +25,7 @@ from keepalive_py.kernel.codecs.conntrack_events import build_filter, decode_eve
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, outcome
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import attach
-from keepalive_py.net import Family, Protocol
+from keepalive_py.net import Protocol
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication.messages import MAX_RECORDS
 from keepalive_py.sessions.replication.rules import ENDED_GROUP, UNKNOWN_GROUP
@@ -93,16 +93,15 @@ class ConnectionTable:
         in between. Raises KernelError."""
         used: list[Record] = []
         copies: list[Record] = []
-        for family in Family:
-            for number, view in enumerate(sessions.entries(family), 1):
-                record, timeout = _decode(view, OPEN_STATES)
-                if record:
-                    (used if self._is_used(record, timeout) else copies).append(record)
-                if len(used) + len(copies) == MAX_RECORDS:
-                    yield used, copies
-                    used, copies = [], []
-                if not number % ENTRY_BATCH_SIZE:
-                    await asyncio.sleep(0)
+        for number, view in enumerate(sessions.entries(), 1):
+            record, timeout = _decode(view, OPEN_STATES)
+            if record:
+                (used if self._is_used(record, timeout) else copies).append(record)
+            if len(used) + len(copies) == MAX_RECORDS:
+                yield used, copies
+                used, copies = [], []
+            if not number % ENTRY_BATCH_SIZE:
+                await asyncio.sleep(0)
         yield used, copies
 
     def _is_used(self, record: Record, timeout: int) -> bool:
