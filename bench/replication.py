@@ -2,27 +2,32 @@
 
     python bench/replication.py [SECONDS]
 
-Needs root and the Debian packages conntrackd, nftables, nginx-light and wrk; makes network namespaces. A
-client opens connections through a node that translates them as FULLNAT does: 1,000 short ones a second, as
-many short ones as it can, and 1,000 a second that last LONG_TIME. conntrackd copies all, keepalive_py only
-those that outlast `copy_after`: the long ones, and short ones that a busy machine delays. Two processors
-cannot open 20,000 a second, so for that rate the program sends the packets of both ends itself.
+Needs root, 4 GB of memory and the Debian packages conntrackd, nftables and nginx-light; makes network
+namespaces. Connections pass a node that translates them as FULLNAT does: 1,000 and 20,000 a second, short
+ones and ones that last LONG_TIME. conntrackd copies all, keepalive_py only those that outlast `copy_after`.
 
-The columns are the processor time per connection of the process that copies, of the one that keeps the
-copies, and the bytes between them, until the last connection has left the kernel's table.
+Two processors cannot open 20,000 sockets a second, so for that rate the program sends the packets of both
+ends itself, on a processor of its own. conntrackd has queues for the whole run, so it can fall behind.
+
+The columns are the rate that was reached; the processor time per connection of the process that copies and
+of the one that keeps the copies, and the bytes between them, until both are idle; and the messages that the
+kernel dropped because a queue was full. A line with drops shows too little time.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
-import re
 import socket
 import struct
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from functools import partial
+from io import FileIO
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -36,24 +41,26 @@ from keepalive_py.sessions.kernel import entries
 from keepalive_py.sessions.replication.component import WORKER
 from keepalive_py.sessions.replication.messages import Settings, Status
 from keepalive_py.system.worker import WorkerProcess
+from keepalive_py.wire.icmp import checksum
 
 VIP: Final = "192.0.2.10"
-RATE: Final = 1000  # connections per second, unless there are as many as possible
+RATE: Final = 1000  # connections per second
 INJECTED_RATE: Final = 20_000  # connections per second
+BATCH_SIZE: Final = 100  # injected connections
 SYN, RST, ACK = 2, 4, 16
-SEGMENT: Final = struct.Struct("!BxH4xBB2x4s4sHHIIBBH4x")  # IPv4 and TCP, without checksums
-DISCARD: Final = """
-table ip bench {
-  chain prerouting { type filter hook prerouting priority raw; ip saddr 10.201.0.0/24 drop; }
-}
-"""
+IP_HEADER: Final = struct.Struct("!BxH4xBBH4s4s")
+TCP_HEADER: Final = struct.Struct("!HHIIBBH4x")  # without a checksum
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000  # linux/if_tun.h
 COPY_AFTER: Final = SessionReplication().copy_after  # s
 LONG_TIME: Final = COPY_AFTER + 1  # s
 TICK: Final = 1 / os.sysconf("SC_CLK_TCK")
+PROCESSORS: Final = sorted(os.sched_getaffinity(0))  # the first one is for the load
+MAX_IDLE_LOAD: Final = 0.05  # of a processor
 TRANSLATION: Final = """
 table inet bench {
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
+    ip saddr 10.4.0.0/24 dnat ip to 10.5.0.2
     ip daddr 192.0.2.10 dnat ip to 10.3.0.2
   }
   chain postrouting {
@@ -79,7 +86,7 @@ Sync {
     Port 3780
     Interface peer
     SndSocketBuffer 1249280
-    RcvSocketBuffer 1249280
+    RcvSocketBuffer 1000000000
     Checksum on
   }
 }
@@ -88,8 +95,10 @@ General {
   UNIX {
     Path DIRECTORY/NAME.sock
   }
-  NetlinkBufferSize 8388608
-  NetlinkBufferSizeMaxGrowth 33554432
+  HashSize 262144
+  HashLimit 1048576
+  NetlinkBufferSize 1000000000
+  NetlinkBufferSizeMaxGrowth 1000000000
 }
 """
 
@@ -181,18 +190,30 @@ def bytes_sent(node: Namespace) -> int:
     return int(line.split(":")[1].split()[8])
 
 
-async def connect_at(rate: int, seconds: float, lifetime: float = 0.0) -> int:
-    """Open connections at this rate, one request each, and return their number."""
+def count_drops(node: Namespace) -> int:
+    """Return the messages that did not fit into the queue of a netlink or UDP socket."""
+    columns = (("netlink", -2), ("udp", -1))
+    return sum(int(line.split()[at]) for name, at in columns for line in node.proc_net(name).splitlines()[1:])
+
+
+def is_idle(pids: list[int]) -> bool:
+    before = sum(map(processor_time, pids))
+    time.sleep(1)
+    return sum(map(processor_time, pids)) - before < MAX_IDLE_LOAD
+
+
+async def connect(seconds: float, lifetime: float) -> tuple[int, float]:
+    """Open RATE connections a second, one request each. Return their number and the rate that was reached."""
     started, count, running = time.monotonic(), 0, set()
     while (elapsed := time.monotonic() - started) < seconds:
-        while count < elapsed * rate:
+        while count < elapsed * RATE:
             count += 1
             task = asyncio.create_task(request(lifetime))
             running.add(task)
             task.add_done_callback(running.discard)
         await asyncio.sleep(0.002)
     await asyncio.gather(*running)
-    return count
+    return count, count / elapsed
 
 
 async def request(lifetime: float) -> None:
@@ -203,35 +224,74 @@ async def request(lifetime: float) -> None:
     writer.close()
 
 
-def connect_fast(client: Namespace, seconds: float) -> int:
-    argv = ["wrk", "-t1", "-c50", f"-d{seconds:.0f}s", "-H", "Connection: close", f"http://{VIP}/"]
-    return int(re.findall(r"(\d+) requests in", client.output(argv))[0])
+def encode_segment(
+    ends: tuple[bytes, bytes, int, int], sequence: int, acknowledged: int, flags: int
+) -> bytes:
+    header = partial(IP_HEADER.pack, 0x45, 40, 64, socket.IPPROTO_TCP)
+    addresses, ports = ends[:2], ends[2:]
+    segment = TCP_HEADER.pack(*ports, sequence, acknowledged, 0x50, flags, 1000)
+    return header(checksum(header(0, *addresses)), *addresses) + segment
 
 
-def inject(client: Namespace, server: Namespace, seconds: float) -> int:
-    """Send the handshake and the server's reset of INJECTED_RATE connections a second; return how many."""
-    raw = (socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
-    virtual, real = socket.inet_aton(VIP), socket.inet_aton("10.3.0.2")
-    with client.call(*raw) as front, server.call(*raw) as back:
-        front.connect(("10.1.0.1", 0))
-        back.connect(("10.3.0.1", 0))
-        started, count = time.monotonic(), 0
-        while (elapsed := time.monotonic() - started) < seconds:
-            if count > elapsed * INJECTED_RATE:
-                time.sleep(0.001)
-                continue
-            count += 1
-            host, port = 1 + count % 250, 1024 + count // 250 % 60000
-            request = (bytes([10, 4, 0, host]), virtual, port, 80)
-            reply = (real, bytes([10, 201, 0, host]), 80, port)
-            for channel, ends, sequence, acknowledged, flags in (
-                (front, request, 1, 0, SYN),
-                (back, reply, 1, 2, SYN | ACK),
-                (front, request, 2, 2, ACK),
-                (back, reply, 2, 2, RST | ACK),
-            ):
-                channel.send(SEGMENT.pack(0x45, 40, 64, 6, *ends, sequence, acknowledged, 0x50, flags, 1000))
-    return count
+def encode_connection(number: int) -> list[bytes]:
+    """Return the three packets of the handshake, and the server's reset."""
+    host, port = 1 + number % 250, 1024 + number // 250 % 60000
+    forward = (bytes([10, 4, 0, host]), socket.inet_aton(VIP), port, 80)
+    reply = (socket.inet_aton("10.5.0.2"), bytes([10, 201, 0, host]), 80, port)
+    return [
+        encode_segment(forward, 1, 0, SYN),
+        encode_segment(reply, 1, 2, SYN | ACK),
+        encode_segment(forward, 2, 2, ACK),
+        encode_segment(reply, 2, 2, RST | ACK),
+    ]
+
+
+def open_tun(node: Namespace, name: str, address: str) -> FileIO:
+    """Create an interface that receives what is written to the file. Packets that it sends are dropped."""
+    device = node.call(FileIO, "/dev/net/tun", "r+")
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI))
+    node.output(["tc", "qdisc", "add", "dev", name, "root", "noqueue"])
+    node.ip(f"addr add {address} dev {name}", f"link set {name} up")
+    return device
+
+
+def inject(node: Namespace, seconds: float, lifetime: float) -> tuple[int, float]:
+    """Send the packets of INJECTED_RATE connections a second. Return their number and the rate that was
+    reached."""
+    count, concurrent = int(seconds * INJECTED_RATE), int(lifetime * INJECTED_RATE)
+    syns, syn_acks, acks, resets = zip(*map(encode_connection, range(count)), strict=True)
+    with (
+        open_tun(node, "clients", "10.4.0.254/24") as front,
+        open_tun(node, "servers", "10.5.0.1/24") as back,
+    ):
+        phases = ((front, syns, 0), (back, syn_acks, 0), (front, acks, 0), (back, resets, concurrent))
+        started = opened = time.monotonic()
+        for end in range(BATCH_SIZE, count + concurrent + BATCH_SIZE, BATCH_SIZE):
+            if (delay := started + end / INJECTED_RATE - time.monotonic()) > 0:
+                time.sleep(delay)
+            for channel, packets, lag in phases:
+                for packet in packets[max(0, end - lag - BATCH_SIZE) : max(0, end - lag)]:
+                    channel.write(packet)
+            if end <= count:
+                opened = time.monotonic()
+    return count, count / (opened - started)
+
+
+def report(
+    title: str, load: Callable[[], tuple[int, float]], nodes: list[Namespace], pids: list[int]
+) -> None:
+    """Run the load and print what it cost."""
+    before = [processor_time(pid) for pid in pids]
+    sent, drops = bytes_sent(nodes[0]), sum(map(count_drops, nodes))
+    count, rate = load()
+    eventually(lambda: not nodes[0].call(count_entries), within=60, what="the end of all connections")
+    eventually(lambda: is_idle(pids), within=60, what="the end of the replication")
+    copying, keeping = ((processor_time(pid) - old) / count for pid, old in zip(pids, before, strict=True))
+    print(
+        f"{title} {rate:6.0f}/s   copying {copying * 1e6:6.1f} us   keeping {keeping * 1e6:6.1f} us   "
+        f"{(bytes_sent(nodes[0]) - sent) / count:5.0f} bytes   {sum(map(count_drops, nodes)) - drops} drops",
+        flush=True,
+    )
 
 
 def measure(replication: Replication, seconds: float) -> None:
@@ -244,9 +304,6 @@ def measure(replication: Replication, seconds: float) -> None:
         client.ip("addr add 10.1.0.2/24 dev eth0", "route add default via 10.1.0.1")
         server.ip("addr add 10.3.0.2/24 dev eth0", "route add default via 10.3.0.1")
         nodes[0].ip("addr add 10.1.0.1/24 dev front", "addr add 10.3.0.1/24 dev back")
-        nodes[0].ip("route add 10.4.0.0/24 via 10.1.0.2")
-        server.output(["nft", "-f", "-"], stdin=DISCARD)
-        client.sysctl("net.ipv4.ip_forward", 0)
         for number, node in enumerate(nodes, 1):
             node.ip(f"addr add 10.9.0.{number}/24 dev peer")
             node.sysctl("net.ipv4.ip_forward", 1)
@@ -260,31 +317,15 @@ def measure(replication: Replication, seconds: float) -> None:
         nginx = server.call(subprocess.Popen, ["nginx", "-c", str(config)], stderr=subprocess.DEVNULL)
         try:
             pids = replication.start(nodes, directory)
-            for what, connect in (
-                ("short", lambda: client.run(connect_at(RATE, seconds), limit=seconds * 10)),
-                ("short", lambda: connect_fast(client, seconds)),
-                ("short", lambda: inject(client, server, seconds)),
-                (
-                    f"{LONG_TIME:g} s",
-                    lambda: client.run(connect_at(RATE, seconds, LONG_TIME), limit=seconds * 10),
-                ),
+            for pid in pids:
+                os.sched_setaffinity(pid, PROCESSORS[1:] or PROCESSORS)
+                os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))  # conntrackd takes SCHED_RR
+            for load in (
+                lambda lifetime: client.run(connect(seconds, lifetime), limit=seconds * 10),
+                partial(inject, nodes[0], seconds),
             ):
-                before = [processor_time(pid) for pid in pids]
-                sent, started = bytes_sent(nodes[0]), time.monotonic()
-                count = connect()
-                rate = count / (time.monotonic() - started)
-                eventually(
-                    lambda: not nodes[0].call(count_entries), within=60, what="the end of all connections"
-                )
-                time.sleep(1)  # until the other node has deleted its copies
-                used = [processor_time(pid) - old for pid, old in zip(pids, before, strict=True)]
-                copying, keeping = (each / count * 1e6 for each in used)
-                size = (bytes_sent(nodes[0]) - sent) / count
-                print(
-                    f"{replication.name:13} {what:6} {rate:6.0f}/s   copying {copying:6.1f} us   "
-                    f"keeping {keeping:6.1f} us   {size:5.0f} bytes",
-                    flush=True,
-                )
+                for kind, lifetime in (("short", 0.0), (f"{LONG_TIME:g} s", LONG_TIME)):
+                    report(f"{replication.name:13} {kind:6}", partial(load, lifetime), nodes, pids)
         finally:
             replication.stop()
             nginx.kill()
@@ -294,5 +335,6 @@ def measure(replication: Replication, seconds: float) -> None:
 
 
 if __name__ == "__main__":
+    os.sched_setaffinity(0, PROCESSORS[:1])
     for each in (Conntrackd(), Ours()):
         measure(each, float(sys.argv[1]) if len(sys.argv) > 1 else 10.0)
