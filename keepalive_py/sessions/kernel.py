@@ -124,7 +124,7 @@ def tracked(family: Family) -> Iterator[Session]:
 
 
 def entries(family: Family | None = None) -> Iterator[memoryview]:
-    """Yield the attributes of each tracked connection, of one family or all. The view is valid until the next.
+    """Yield the attributes of each tracked connection, of one family or all. A view is valid until the next.
 
     The codec is our own because pyroute2 takes 50 s for 20,000 sessions, and this 0.25 s.
     """
