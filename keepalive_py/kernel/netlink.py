@@ -99,7 +99,7 @@ class NetlinkSocket:
     def notifications(self) -> Iterator[Message | None]:
         """Yield the queued messages of the multicast groups until none is left; None stands for
         messages that were lost because the queue was full. Raises WireError, OSError."""
-        for datagram in self.datagrams():
+        for datagram in self._read_datagrams():
             if datagram is None:
                 yield None
             else:
@@ -108,10 +108,10 @@ class NetlinkSocket:
     def drain(self) -> None:
         """Discard all queued answers. An unfinished dump is read to its end: until then the kernel
         refuses the next one with EBUSY."""
-        for _ in self.datagrams():
+        for _ in self._read_datagrams():
             pass
 
-    def datagrams(self) -> Iterator[memoryview | None]:
+    def _read_datagrams(self) -> Iterator[memoryview | None]:
         """Yield the queued datagrams, None for those that were lost. Each is valid until the next."""
         while True:
             try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 from collections.abc import Iterator
@@ -230,3 +231,16 @@ def test_all_connections_are_copied_after_events_were_lost(pair: Pair) -> None:
     first.cause_events(decode_records(4, records(MAX_RECORDS, "CLOSE"))[10:])
     equal(lambda: second.count("received"), 10, within=TIMEOUT, what="copies")
     assert first.count("lost_events")
+
+
+def test_all_connections_are_copied_after_an_error(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = pair
+    connect(pair)
+    first.add(records(10))
+
+    def fail_once(_limit: int) -> list[bytes]:
+        monkeypatch.undo()
+        raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+
+    monkeypatch.setattr(first.table._events, "read_batch", fail_once)
+    equal(lambda: second.count("received"), 10, within=TIMEOUT, what="copies")

@@ -102,18 +102,22 @@ class Replicator:
     async def _send_repeatedly(self) -> None:
         while True:
             await asyncio.sleep(BATCH_TIME)
+            is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
-                opened, closed, lost = await self._table.read_events(self._virtual)
-                if lost:
-                    self.counters["lost_events"] += 1
-                    log.warn_ratelimited(
-                        "Session replication: the kernel dropped events; copying all connections"
-                    )
-                    self._is_copied = False
-                    self._copy_all.set()
+                opened, closed, has_overflowed = await self._table.read_events(self._virtual)
                 now = time.monotonic()
                 self._pending.update(opened, closed, now)
                 self._send_changes(now)
+                is_complete = not has_overflowed
+                if has_overflowed:
+                    log.warn_ratelimited(
+                        "Session replication: the queue of conntrack events overflowed (too many new "
+                        "connections, or too little CPU); copying all connections again"
+                    )
+            if not is_complete:
+                self.counters["lost_events"] += 1
+                self._is_copied = False
+                self._copy_all.set()
 
     def _send_changes(self, now: float) -> None:
         """Tell the buddy of the connections that ended, and copy new ones to it."""

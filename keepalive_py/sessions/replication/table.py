@@ -33,9 +33,8 @@ from keepalive_py.system import log
 
 UPDATE_GROUP, DESTROY_GROUP = 1 << 1, 1 << 2  # NFNLGRP_CONNTRACK_UPDATE and _DESTROY as a mask
 EVENT_QUEUE_BYTES: Final = 64 << 20  # about a second of 50,000 new connections
-MAX_QUEUED_EVENTS: Final = (
-    EVENT_QUEUE_BYTES // 256
-)  # the kernel doubles the size, and counts over 512 for each
+# The kernel doubles the size of a queue, and counts more than 512 bytes for each event.
+MAX_QUEUED_EVENTS: Final = 2 * EVENT_QUEUE_BYTES // 512
 EVENT_BATCH_SIZE, LOG_BATCH_SIZE = 1000, 50  # datagrams that take about 3 ms
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
