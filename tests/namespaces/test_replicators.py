@@ -215,8 +215,8 @@ def test_other_tasks_run_while_events_are_read(pair: Pair) -> None:
 
 def test_the_kernel_drops_events_of_copies_and_of_half_open_connections(pair: Pair) -> None:
     first, _ = pair
-    for _ in range(2):  # the second time prolongs them
-        first.add(records(3))
+    first.add(records(1))
+    first.table.delete(4, extract_ends([records(1)])[0])
     with pytest.raises(ConnectionRefusedError):
         first.namespace.call(socket.create_connection, (SECOND, 9), TIMEOUT)
     assert first.table._events.read_batch(10) == []
