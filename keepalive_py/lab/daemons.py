@@ -52,8 +52,11 @@ class Daemon:
             self.child = self._spawn(log.fileno())
 
     def _spawn(self, log: int) -> Child:
+        """Start the daemon in a process group of its own. One second after a reload, keepalived sends
+        SIGKILL to the group of each old script: its own group, if the script got no processor time yet."""
+        null = subprocess.DEVNULL
         return self.namespace.call(
-            subprocess.Popen, self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            subprocess.Popen, self.command(), stdin=null, stdout=log, stderr=log, process_group=0
         )
 
     @property
