@@ -203,6 +203,8 @@ class Wire:
         self.ours.call(self.speaker.close)
         if self.other is not None:
             self.other.end()
+        if isinstance(self.other, Frr):
+            shutil.rmtree(self.other.directory)
         self.ours.close()
         self.theirs.close()
 
