@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from keepalive_py.cli import ctl, daemon
+from keepalive_py.cli.commands.daemon.status import replication_state
 from keepalive_py.cli.output import clear_screen, print_diagnostics, safe_output, write_document
 from keepalive_py.cli.terminal import COLOURS, Colorizer
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
@@ -103,3 +104,13 @@ def test_a_document_is_exact_in_a_file_and_escaped_on_a_terminal(
     with safe_output():
         write_document(f"# {CLEAR}\n")
     assert capsysbinary.readouterr().out == b"# \x1b[2J\n"
+
+
+@pytest.mark.parametrize(
+    ("events", "warnings"),
+    [({}, []), ({"refused": 3, "lost_events": 2}, ["3 refused by the kernel", "events lost 2 times"])],
+)
+def test_status_shows_losses_of_replication(events: dict[str, int], warnings: list[str]) -> None:
+    replication = {"can_stop": False, "copies_held": 1, "events": events, "members": {}}
+    parts = list(replication_state(replication, Colorizer(io.StringIO())))
+    assert parts == ["not copied to another node yet", "1 connection kept for other nodes", *warnings]
