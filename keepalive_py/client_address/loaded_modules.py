@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Protocol
+from typing import Final
 
-__all__ = ["LoadedByUs", "Store"]
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-FILE: Final = "toa.json"
+__all__ = ["LoadedByUs"]
 
-
-class Store(Protocol):
-    """The part of `system.state_directory.StateDirectory` that is needed here."""
-
-    def read_json(self, name: str) -> dict[str, Any]: ...
-    def write_json(self, name: str, value: Any) -> bool: ...
+FILE: Final = Format("toa.json", 2)
 
 
 class LoadedByUs:
     """The names of the modules. Without a state directory they are lost with this object."""
 
-    def __init__(self, store: Store, boot: str) -> None:
+    def __init__(self, store: StateDirectory, boot: str) -> None:
         self._store = store
         self._boot = boot
         self._names: set[str] = set()
 
     def read(self) -> frozenset[str]:
         """Return the names, including those that another process has added."""
-        saved = self._store.read_json(FILE)
-        names = saved.get("loaded") if saved.get("boot") == self._boot else None
-        if isinstance(names, list):
-            self._names = {name for name in names if isinstance(name, str)}
+        names = self._store.load(FILE, self._parse)
+        if names is not None:
+            self._names = set(names)
         return frozenset(self._names)
 
     def add(self, name: str) -> None:
@@ -38,6 +33,11 @@ class LoadedByUs:
     def remove(self, name: str) -> None:
         self._write(self.read() - {name})
 
+    def _parse(self, saved: Json) -> list[str] | None:
+        if typed(saved["boot"], str) != self._boot:
+            return None
+        return parse_each(typed(saved["loaded"], list), lambda name: typed(name, str))
+
     def _write(self, names: frozenset[str]) -> None:
         self._names = set(names)
-        self._store.write_json(FILE, {"boot": self._boot, "loaded": sorted(names)})
+        self._store.save(FILE, {"boot": self._boot, "loaded": sorted(names)})

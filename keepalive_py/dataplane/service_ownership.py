@@ -16,10 +16,11 @@ from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, parse_each, typed
 
 __all__ = ["keys_of", "owned_before", "remember_owned"]
 
-FILE: Final = "owned_services.json"
+FILE: Final = Format("owned_services.json", 2)
 
 
 def keys_of(*configs: Config, marks: FwmarkAllocation = NO_MARKS) -> list[ServiceKey]:
@@ -35,16 +36,12 @@ def keys_of(*configs: Config, marks: FwmarkAllocation = NO_MARKS) -> list[Servic
 
 
 def remember_owned(directory: StateDirectory, keys: Iterable[ServiceKey]) -> None:
-    directory.write_json(FILE, {"services": [_as_json(key) for key in keys]})
+    directory.save(FILE, {"services": [_as_json(key) for key in keys]})
 
 
 def owned_before(directory: StateDirectory) -> list[ServiceKey]:
-    """Return the services of the last run, or [] if the record is missing or damaged."""
-    services = directory.read_json(FILE).get("services", [])
-    try:
-        return [_from_json(service) for service in services]
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
-        return []
+    """Return the services of the last run, as far as the record can be read."""
+    return directory.load(FILE, lambda saved: parse_each(typed(saved["services"], list), _from_json)) or []
 
 
 def _as_json(key: ServiceKey) -> dict[str, Any]:

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py.net import Address, parse_address
-from keepalive_py.system.atomic_write import read_json, write_json
+from keepalive_py.system import stored_files
+from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-FILE: Final = "announcer.json"
+FILE: Final = Format("announcer.json", 2)
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 InterfacesByAddress = Mapping[Address, frozenset[str]]
@@ -24,22 +25,15 @@ class Ownership:
     """The record of our addresses and the interfaces that they may be on. `directory` is the state directory;
     with "" the record is lost at the end of the process."""
 
-    def __init__(self, directory: str, file: str = FILE) -> None:
+    def __init__(self, directory: str, file: str = FILE.name) -> None:
         self.path = Path(directory) / file if directory else None
+        self._directory, self._file = directory, FILE.named(file)
         self.places: dict[Address, frozenset[str]] = {}
 
     def load(self) -> None:
         """Read the record of this boot. Raises OSError."""
         self.places = {}
-        record = {} if self.path is None else read_json(self.path)
-        if record.get("boot_id") != boot_id():
-            return
-        addresses = record.get("addresses")
-        for text, names in addresses.items() if isinstance(addresses, dict) else ():
-            try:
-                self.places[parse_address(text)] = frozenset(map(str, names))
-            except (ValueError, TypeError):
-                continue
+        self.places.update(stored_files.load(self._directory, self._file, _parse) or ())
 
     def interfaces(self) -> frozenset[str]:
         return frozenset(name for names in self.places.values() for name in names)
@@ -61,9 +55,17 @@ class Ownership:
     def _write(self, after: dict[Address, frozenset[str]]) -> None:
         if after != self.places:
             addresses = {str(address): sorted(names) for address, names in after.items() if names}
-            if self.path is not None:
-                write_json(self.path, {"boot_id": boot_id(), "addresses": addresses})
+            stored_files.save(self._directory, self._file, {"boot_id": boot_id(), "addresses": addresses})
             self.places = after
+
+
+def _parse(record: Json) -> list[tuple[Address, frozenset[str]]]:
+    if typed(record["boot_id"], str) != boot_id():
+        return []
+    return parse_each(
+        record["addresses"].items(),
+        lambda entry: (parse_address(entry[0]), frozenset(map(str, typed(entry[1], list)))),
+    )
 
 
 def boot_id() -> str:

@@ -4,7 +4,7 @@ The directory is `--state-directory`, else the one in $STATE_DIRECTORY, which sy
 (systemd.exec(5)). Without either nothing is saved, as with keepalived.
 
 Files are replaced as a whole, so a reader finds the old or the new content, also after a power cut. Errors
-are logged once and not raised: a missing or damaged file is treated as empty. All methods block (a write
+are logged once and not raised: `stored_files` has the rules for damaged files. All methods block (a write
 waits for the disk), so call them from a thread where the event loop must not wait.
 """
 
@@ -16,17 +16,19 @@ import json
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, TypeVar
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.sources.files import content_of
-from keepalive_py.system import log
+from keepalive_py.system import log, stored_files
 from keepalive_py.system.atomic_write import others_can_write, write_atomic
 from keepalive_py.system.log import LogOnce
+from keepalive_py.system.stored import Format, Json
+from keepalive_py.system.stored_files import make_directory, set_aside
 
 __all__ = ["StateDirectory", "state_directory"]
 
-DIRECTORY_MODE: Final = 0o700
+T = TypeVar("T")
 
 
 def state_directory(options: Options, environment: Mapping[str, str] = os.environ) -> StateDirectory:
@@ -35,9 +37,13 @@ def state_directory(options: Options, environment: Mapping[str, str] = os.enviro
 
 
 class StateDirectory:
-    """`path` "" saves nothing. Names of files are relative; their directories are created when needed."""
+    """`path` "" saves nothing. Names of files are relative; their directories are created when needed.
+    With `read_only`, `load` changes nothing for a damaged file."""
 
-    def __init__(self, path: str, warn: Callable[[str], None] = log.warning) -> None:
+    def __init__(
+        self, path: str, warn: Callable[[str], None] = log.warning, *, read_only: bool = False
+    ) -> None:
+        self.read_only = read_only
         self.path = os.path.abspath(path) if path else ""
         self.warn = warn
         self._logged = LogOnce()
@@ -45,6 +51,23 @@ class StateDirectory:
 
     def __bool__(self) -> bool:
         return bool(self.path)
+
+    def save(self, file: Format, value: Mapping[str, Any]) -> bool:
+        """Write a value, and return whether it is on the disk."""
+        return self.write_json(file.name, {file.marker: file.version, **value})
+
+    def load(self, file: Format, parse: Callable[[Json], T]) -> T | None:
+        """Return what can be read of a file, or None. A damaged or newer one is kept and reported."""
+        if not self.path:
+            return None
+        try:
+            self._refuse_foreign()
+            return stored_files.load(self.path, file, parse, warn=self.warn, read_only=self.read_only)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            self._log_error(error)
+            return None
 
     def write_json(self, name: str, value: Any) -> bool:
         """Write a value, and return whether it is on the disk."""
@@ -73,6 +96,7 @@ class StateDirectory:
                 make_directory(self.path)
                 self._refuse_foreign()
                 make_directory(os.path.dirname(file))
+                set_aside(file)
                 write_atomic(file, content, durable=True)
             except OSError as error:
                 self._log_error(error)
@@ -105,6 +129,7 @@ class StateDirectory:
     def remove(self, name: str) -> None:
         if self.path:
             with self._lock, contextlib.suppress(OSError):
+                set_aside(self._file(name))
                 os.unlink(self._file(name))
 
     def _file(self, name: str) -> str:
@@ -123,15 +148,3 @@ class StateDirectory:
                 f"Cannot use the state directory, nothing will survive a restart:"
                 f" {error.filename or self.path}: {error.strerror}"
             )
-
-
-def make_directory(path: str) -> None:
-    """Create a directory and its parents. With the umask of the daemon they could not be entered."""
-    if os.path.isdir(path):
-        return
-    parent = os.path.dirname(path)
-    if parent and not os.path.isdir(parent):
-        make_directory(parent)
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(path)
-        os.chmod(path, DIRECTORY_MODE)

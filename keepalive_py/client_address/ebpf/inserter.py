@@ -17,7 +17,6 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.client_address.component import block_of
 from keepalive_py.client_address.ebpf.counters import INSERT_COUNTERS, read_counters
-from keepalive_py.client_address.loaded_modules import Store
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.config.model import Config
@@ -28,13 +27,15 @@ from keepalive_py.net import Endpoint, Protocol, packed_ipv6
 from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.switch_interval import short_switch_interval
 
 __all__ = ["OptionInserter", "fullnat_services", "missing_insertion"]
 
 T = TypeVar("T")
 CHECK_INTERVAL: Final = 10.0  # seconds between two searches for new interfaces and deleted filters
-FILE: Final = "toa_insertion.json"
+FILE: Final = Format("toa_insertion.json", 2)
 FILTER_NAME: Final = "keepalive_py"
 KERNEL_DATAPLANE: Final = "ipvs"
 
@@ -74,7 +75,7 @@ class OptionInserter(Component):
 
     name = "toa insertion"
 
-    def __init__(self, dataplane: str, state: Store) -> None:
+    def __init__(self, dataplane: str, state: StateDirectory) -> None:
         self._dataplane = dataplane
         self._state = state  # remembers that filters are attached, for the next start
         self._program: InsertProgram | None = None
@@ -105,7 +106,7 @@ class OptionInserter(Component):
 
     async def configure(self, config: Config) -> None:
         program = self._program
-        if program is None and self._state.read_json(FILE).get("attached"):
+        if program is None and self._state.load(FILE, lambda saved: typed(saved["attached"], bool)):
             program = InsertProgram()  # of an earlier process, which had other settings
         if program is None:
             return
@@ -153,7 +154,7 @@ class OptionInserter(Component):
         except (KeepaliveError, OSError) as error:
             log.warning(f"Cannot remove the eBPF program for client addresses: {error}")
             return
-        self._state.write_json(FILE, {"attached": False})
+        self._state.save(FILE, {"attached": False})
         log.info("Client addresses are no longer sent to real servers")
 
     async def _update(self, program: InsertProgram) -> None:
@@ -167,7 +168,7 @@ class OptionInserter(Component):
             f"toa insert: {absent} is missing, down, or part of another interface" if absent else ""
         )
         if added:
-            self._state.write_json(FILE, {"attached": True})
+            self._state.save(FILE, {"attached": True})
             log.info(f"Client addresses are sent to real servers, for packets from {', '.join(added)}")
 
     def _set_error(self, text: str) -> None:

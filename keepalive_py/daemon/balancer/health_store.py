@@ -18,12 +18,12 @@ from keepalive_py.health.saved_state import Due, SavedState, remembered
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["HealthStore"]
 
-FILE: Final = "health.json"
-VERSION: Final = 1
+FILE: Final = Format("health.json", 1, marker="version")
 MAX_AGE: Final = 900.0  # seconds; older health says little about the servers now
 WRITE_DELAY: Final = 1.0  # seconds from a change to the write
 MAX_DUTY_CYCLE: Final = 0.1  # of the time that writing may take
@@ -58,18 +58,13 @@ class HealthStore:
         """Return the health that the last daemon saved, if it is recent, and add its statistics to ours."""
         now, wall = self._clock(), time.time()
         nothing = SavedState((), now, wall)
-        content = self.directory.read(FILE)
+        content = self.directory.load(FILE, lambda document: _parse(document, now, wall))
         if content is None:
             return nothing
-        try:
-            age, services, statistics = _decode(content, wall)
-            saved = SavedState(services, now, wall)
-        except ValueError as error:
-            log.warning(f"Cannot restore health from {self.directory.path}/{FILE}: {error}")
-            return nothing
+        age, saved, statistics = content
         self._statistics.add(statistics)
         if not 0 <= age <= MAX_AGE:
-            log.info(f"Health not restored: {FILE} is {age:.0f} s old, more than {MAX_AGE:.0f} s")
+            log.info(f"Health not restored: {FILE.name} is {age:.0f} s old, more than {MAX_AGE:.0f} s")
             return nothing
         return saved
 
@@ -113,13 +108,12 @@ class HealthStore:
     async def write(self) -> None:
         await self._encode_dirty()
         header = {
-            "version": VERSION,
             "written": round(time.time(), 3),
             "statistics": self._statistics.as_json(),
         }
         services = ",\n".join(self._encoded.values())
-        text = f'{json.dumps(header)[:-1]}, "services": [\n{services}\n]}}\n'
-        self.writes += await asyncio.to_thread(self.directory.write, FILE, text.encode())
+        text = f'{FILE.encode(header)[:-1]}, "services": [\n{services}\n]}}\n'
+        self.writes += await asyncio.to_thread(self.directory.write, FILE.name, text.encode())
 
     async def _encode_dirty(self) -> None:
         """Encode the changed services, and forget those that were removed."""
@@ -148,15 +142,9 @@ class HealthStore:
         await self.write()
 
 
-def _decode(content: bytes, wall: float) -> tuple[float, list[dict[str, Any]], Mapping[str, Any]]:
+def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, Mapping[str, Any]]:
     """Return the age in seconds, the virtual servers and the statistics. Raises ValueError."""
-    try:
-        document = json.loads(content)
-    except (ValueError, RecursionError):
-        raise ValueError("not JSON") from None
-    if not isinstance(document, dict) or document.get("version") != VERSION:
-        raise ValueError(f"not version {VERSION}")
     written, services, statistics = (document.get(name) for name in ("written", "services", "statistics"))
     if not isinstance(written, int | float) or not isinstance(services, list):
         raise ValueError("incomplete")
-    return wall - written, services, statistics if isinstance(statistics, dict) else {}
+    return wall - written, SavedState(services, now, wall), statistics if isinstance(statistics, dict) else {}

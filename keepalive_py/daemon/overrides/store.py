@@ -19,10 +19,17 @@ from keepalive_py.health.override import Key, Override, Overrides, Weights, from
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 
 __all__ = ["OverrideStore"]
 
-FILE: Final = "overrides.json"
+
+def _from_version_1(saved: Json) -> Json:
+    entries = typed(saved["overrides"], list)
+    return {"overrides": [renamed(entry, since="created_at", until="expires_at") for entry in entries]}
+
+
+FILE: Final = Format("overrides.json", 2, {1: _from_version_1})
 TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 RETRY_INTERVAL: Final = 30.0  # seconds from a failed write to the next
 MAX_TIMER: Final = 86400.0  # seconds; the time of day may be changed meanwhile
@@ -59,10 +66,9 @@ class OverrideStore(Component):
         if self._loaded:
             return
         self._loaded = True
-        now, values = self._clock(), self._state.read_json(FILE).get("overrides")
-        for value in values if isinstance(values, list) else []:
-            override = from_json(value)
-            if override is not None and override.is_active(now):
+        now = self._clock()
+        for override in self._state.load(FILE, parse_overrides) or ():
+            if override.is_active(now):
                 self.overrides.put(override)
                 log.info(f"Override restored: {_describe(override)}")
         self._schedule_expiry()
@@ -157,7 +163,7 @@ class OverrideStore(Component):
         """Return whether the overrides are on the disk."""
         async with self._write_lock:
             value = {"overrides": [override.as_json() for override in self.overrides.by_key.values()]}
-            saved = self.is_persistent and await asyncio.to_thread(self._state.write_json, FILE, value)
+            saved = self.is_persistent and await asyncio.to_thread(self._state.save, FILE, value)
         self._on_saved(successful=saved or not self.is_persistent)
         return saved
 
@@ -178,6 +184,10 @@ class OverrideStore(Component):
             self._retry_timer = None
         if self.unsaved:
             self._retry_timer = asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._save_soon)
+
+
+def parse_overrides(saved: Json) -> list[Override]:
+    return parse_each(typed(saved["overrides"], list), from_json)
 
 
 def _state(override: Override) -> str:

@@ -13,12 +13,15 @@ from typing import Any, Final
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, renamed, typed
 
 __all__ = ["DEFAULT_KEPT", "Generation", "Generations", "Pin"]
 
 DEFAULT_KEPT: Final = 10
 DIRECTORY: Final = "config"
-PIN: Final = f"{DIRECTORY}/pin"
+PIN: Final = Format(f"{DIRECTORY}/pin.json", 2)
+DESCRIPTION: Final = Format(f"{DIRECTORY}/N.json", 2, {1: lambda saved: renamed(saved, since="applied_at")})
+TEXTS: Final = Format(f"{DIRECTORY}/N.files.json", 2)
 NAME: Final = re.compile(r"(\d{1,15})\.json")
 
 
@@ -76,48 +79,41 @@ class Generations:
         return next(iter(self.all()), None)
 
     def find(self, number: int) -> Generation | None:
-        try:
-            return Generation.from_json(self.directory.read_json(f"{DIRECTORY}/{number}.json"))
-        except (ValueError, KeyError, TypeError, OverflowError):
-            return None
+        return self.directory.load(_numbered(DESCRIPTION, number), Generation.from_json)
 
     def texts(self, number: int) -> ConfigSnapshot | None:
         """Return the files of a generation; None if it is gone or damaged."""
         generation = self.find(number)
-        try:
-            capture = ConfigSnapshot.from_json(self.directory.read_json(f"{DIRECTORY}/{number}.files.json"))
-        except (ValueError, KeyError, TypeError, AttributeError):
+        if generation is None:
             return None
-        return capture if generation is not None and capture.digest == generation.digest else None
+        return self.directory.load(_numbered(TEXTS, number), lambda saved: _parse_texts(saved, generation))
 
     def add(
         self, capture: ConfigSnapshot, applied_at: float, services: int, servers: int, origin: str = "files"
     ) -> Generation | None:
         """Save a new generation, unless it equals the newest. Returns None if it cannot be written."""
         newest = self.newest()
-        if newest is not None and newest.digest == capture.digest:
+        if newest is not None and newest.digest == capture.digest and self.texts(newest.number) is not None:
             return newest
         number = max(self._numbers(), default=0) + 1
         made = Generation(number, applied_at, capture.digest, services, servers, tuple(capture.texts), origin)
-        if not self.directory.write_json(f"{DIRECTORY}/{number}.files.json", capture.as_json()):
+        if not self.directory.save(_numbered(TEXTS, number), capture.as_json()):
             return None
-        if not self.directory.write_json(f"{DIRECTORY}/{number}.json", made.as_json()):
+        if not self.directory.save(_numbered(DESCRIPTION, number), made.as_json()):
             return None
         self._forget_old()
         return made
 
     def pin(self) -> Pin | None:
-        found = self.directory.read_json(f"{PIN}.json")
-        try:
-            return Pin(int(found["generation"]), str(found["digest"]))
-        except (ValueError, KeyError, TypeError, OverflowError):
-            return None
+        return self.directory.load(
+            PIN, lambda saved: Pin(typed(saved["generation"], int), typed(saved["digest"], str))
+        )
 
     def set_pin(self, pin: Pin | None) -> None:
         if pin is None:
-            self.directory.remove(f"{PIN}.json")
+            self.directory.remove(PIN.name)
         else:
-            self.directory.write_json(f"{PIN}.json", asdict(pin))
+            self.directory.save(PIN, asdict(pin))
 
     def _numbers(self) -> list[int]:
         names = (NAME.fullmatch(name) for name in self.directory.names(DIRECTORY))
@@ -125,6 +121,20 @@ class Generations:
 
     def _forget_old(self) -> None:
         """Remove the description first: a listed generation must be complete."""
+        pin = self.pin()
         for number in sorted(self._numbers(), reverse=True)[self.kept :]:
+            if pin is not None and number == pin.generation:
+                continue  # the next start needs it
             self.directory.remove(f"{DIRECTORY}/{number}.json")
             self.directory.remove(f"{DIRECTORY}/{number}.files.json")
+
+
+def _numbered(file: Format, number: int) -> Format:
+    return file.named(file.name.replace("N", str(number)))
+
+
+def _parse_texts(saved: Json, generation: Generation) -> ConfigSnapshot:
+    snapshot = ConfigSnapshot.from_json(saved)
+    if snapshot.digest != generation.digest:
+        raise ValueError("the texts do not have the digest of their generation")
+    return snapshot

@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from keepalive_py.net import parse_address
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, parse_each, typed
 
 __all__ = ["ADDRESS_FIELD", "ClusterMembers"]
 
 ADDRESS_FIELD: Final = "replication_address"  # of what a node publishes
-FILE: Final = "replication_members.json"
+FILE: Final = Format("replication_members.json", 2)
 MAX_ABSENCE: Final = 86400.0  # s
 
 
@@ -31,13 +32,12 @@ class ClusterMembers:
 
     def load(self) -> None:
         """Add the saved members. Blocks."""
-        saved = self._state.read_json(FILE).get("members")
-        for address in _valid(saved if isinstance(saved, list) else ()):
+        for address in self._state.load(FILE, _parse) or ():
             self._absent_since.setdefault(address, time.time())
 
     def save(self) -> None:
         """Blocks."""
-        self._state.write_json(FILE, {"members": sorted(self._absent_since)})
+        self._state.save(FILE, {"members": sorted(self._absent_since)})
 
     def update(self, nodes: Iterable[Mapping[str, Any]], now: float) -> bool:
         """Take what all nodes publish now, and return whether the members changed."""
@@ -49,6 +49,10 @@ class ClusterMembers:
             address: since for address, since in absent.items() if now - since < MAX_ABSENCE
         }
         return before != set(self._absent_since)
+
+
+def _parse(saved: Json) -> list[str]:
+    return parse_each(typed(saved["members"], list), lambda text: str(parse_address(typed(text, str))))
 
 
 def _valid(values: Iterable[object]) -> Iterable[str]:

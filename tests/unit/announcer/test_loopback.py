@@ -103,7 +103,7 @@ def test_a_full_disk_does_not_matter_if_the_kernel_stores_our_mark(
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("keepalive_py.kernel.address_ownership.write_json", full)
+    monkeypatch.setattr("keepalive_py.system.stored_files.save", full)
     if kernel.marks:
         assert "No space left" in ours.place({A: Position.ANNOUNCE}).refused[0]
         assert kernel.links_with(A) == {"kavip"}

@@ -3,32 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.persistence import LOAD, PARAMETERS, files, write
 from keepalive_py.config.blocks.toa import Parameter, Source, SourceKind, ToaModule
+from keepalive_py.system.state_directory import StateDirectory
 
 
-class Kept:
-    def __init__(self) -> None:
-        self.content: dict[str, Any] = {}
-
-    def read_json(self, name: str) -> dict[str, Any]:
-        return dict(self.content.get(name, {}))
-
-    def write_json(self, name: str, value: Any) -> bool:
-        self.content[name] = value
-        return True
-
-
-class Forgetful(Kept):
-    def read_json(self, name: str) -> dict[str, Any]:
-        return {}
-
-
-def test_what_was_loaded_is_remembered_until_the_next_boot() -> None:
-    store = Kept()
+def test_what_was_loaded_is_remembered_until_the_next_boot(tmp_path: Path) -> None:
+    store = StateDirectory(str(tmp_path))
     ours = LoadedByUs(store, "boot 1")
     ours.add("toa")
     ours.add("ttm")
@@ -39,15 +22,15 @@ def test_what_was_loaded_is_remembered_until_the_next_boot() -> None:
 
 
 def test_without_a_directory_it_is_known_for_now() -> None:
-    ours = LoadedByUs(Forgetful(), "boot")
+    ours = LoadedByUs(StateDirectory(""), "boot")
     ours.add("toa")
 
     assert ours.read() == {"toa"}
 
 
-def test_a_damaged_file_is_nothing_remembered() -> None:
-    store = Kept()
-    store.content["toa.json"] = {"boot": "b", "loaded": "toa"}
+def test_a_damaged_file_is_nothing_remembered(tmp_path: Path) -> None:
+    store = StateDirectory(str(tmp_path))
+    store.write("toa.json", b'{"boot": "b", "loaded": "toa"}')
 
     assert LoadedByUs(store, "b").read() == set()
 

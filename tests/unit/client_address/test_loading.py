@@ -6,7 +6,6 @@ import subprocess
 from collections.abc import Sequence
 
 import pytest
-from test_loaded_modules import Kept
 
 from keepalive_py.client_address import kernel
 from keepalive_py.client_address.kernel import LoadedModule
@@ -14,6 +13,7 @@ from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.loading import Loader
 from keepalive_py.config.blocks.toa import Parameter, Source, SourceKind, ToaModule
+from keepalive_py.system.state_directory import StateDirectory
 
 Answers = dict[str, tuple[int, str, str]]  # by the start of the command: status, output, errors
 
@@ -27,7 +27,7 @@ class Host:
         self.module = module
         self.asked: list[str] = []
         self.loaded: LoadedModule | None = None
-        self.ours = LoadedByUs(Kept(), "boot")
+        self.ours = LoadedByUs(StateDirectory(""), "boot")
         self.loader = Loader(self.ours, self.run)
 
     def run(self, command: Sequence[str], _patience: float) -> subprocess.CompletedProcess[str]:

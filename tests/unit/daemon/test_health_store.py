@@ -70,12 +70,12 @@ def damaged(change: Callable[[dict[str, object]], object]) -> Callable[[bytes], 
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
-        (lambda content: content[: len(content) // 2], "Cannot restore health from"),
-        (lambda content: b"\xff\x00", ": not JSON"),
-        (lambda content: b"[]", ": not version 1"),
-        (damaged(lambda found: found.update(version=99)), ": not version 1"),
-        (damaged(lambda found: found.pop("services")), ": incomplete"),
-        (damaged(lambda found: found["services"].append(7)), "Cannot restore health"),  # type: ignore[attr-defined]
+        (lambda content: content[: len(content) // 2], "is damaged (not JSON"),
+        (lambda content: b"\xff\x00", "is damaged"),
+        (lambda content: b"[]", "is damaged (expected dict"),
+        (damaged(lambda found: found.update(version=99)), "newer version (format 99"),
+        (damaged(lambda found: found.pop("services")), "is damaged (incomplete)"),
+        (damaged(lambda found: found["services"].append(7)), "is damaged"),  # type: ignore[attr-defined]
         (damaged(lambda found: found.update(written=time.time() - 9999)), "s old, more than 900 s"),
         (damaged(lambda found: found.update(written=time.time() + 9999)), "s old, more than 900 s"),
     ],
@@ -87,11 +87,11 @@ async def test_a_file_that_is_damaged_old_or_of_others_is_one_line_of_log(
     rig = await start(text, state=str(tmp_path))
     await rig.fails(B)
     await stopped(rig)
-    file = tmp_path / health_store.FILE
+    file = tmp_path / health_store.FILE.name
     file.write_bytes(spoil(file.read_bytes()))
 
     again = await start(text, rig.dataplane, state=str(tmp_path))
-    assert len([line for line in again.lines if health_store.FILE in line]) == 1
+    assert len([line for line in again.lines if health_store.FILE.name in line]) == 1
     assert [line for line in again.lines if said in line]
     assert await again.table() == {SERVICE: {f"{A}:80": 1, f"{B}:80": 1}}
 
@@ -107,7 +107,7 @@ async def test_a_change_is_on_the_disk_soon_and_many_are_one_write(
         await rig.fails(B)
         await rig.passes(B)
     await rig.fails(B)
-    before, file = kept.writes, tmp_path / health_store.FILE
+    before, file = kept.writes, tmp_path / health_store.FILE.name
     await until(lambda: "DOWN" in file.read_text())
     assert kept.writes - before <= 2
     assert os.stat(file).st_mode & 0o777 == 0o600
@@ -118,5 +118,5 @@ async def test_a_reload_forgets_what_is_gone(start: Start, tmp_path: Path) -> No
     await rig.balancer.health_store.write()
     await rig.reload(config_of(virtual_server(A)))
     await rig.balancer.health_store.write()
-    found = json.loads((tmp_path / health_store.FILE).read_bytes())
+    found = json.loads((tmp_path / health_store.FILE.name).read_bytes())
     assert [service["name"] for service in found["services"]] == ["[10.0.0.1]:tcp:80 TCP INET"]

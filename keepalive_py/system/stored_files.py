@@ -1,0 +1,128 @@
+"""Files of stored data. One that cannot be read is logged, kept and listed for the status.
+
+It gets a second name, such as `overrides.json.damaged-20260102-030405.678`, which the next write does not
+replace. That name also tells other processes and later starts, until an operator removes it. All functions
+block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar, cast
+
+from keepalive_py.sources.files import content_of
+from keepalive_py.system import log
+from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.stored import DAMAGED, NEWER, Format, Json, Unreadable
+
+__all__ = ["UnreadableFile", "load", "make_directory", "save", "set_aside", "unreadable_files"]
+
+T = TypeVar("T")
+
+DIRECTORY_MODE: Final = 0o700
+MAX_BYTES: Final = 1 << 30  # a saved configuration has the texts of all its files
+KEPT_NAME: Final = re.compile(rf"(.+)\.({DAMAGED}|{NEWER})-\d+-\d+\.\d+")
+
+
+class UnreadableFile(NamedTuple):
+    """`kept` is the path that has the content now."""
+
+    path: str
+    why: str
+    kept: str
+
+
+_unreadable: dict[str, UnreadableFile] = {}  # by path: found by this process, and not replaced since
+
+
+def load(
+    directory: str,
+    file: Format,
+    parse: Callable[[Json], T],
+    *,
+    warn: Callable[[str], None] = log.warning,
+    read_only: bool = False,
+) -> T | None:
+    """Return what can be read of a file; None if that is nothing, or it is missing, or `directory` is "".
+
+    Raises OSError if the directory cannot be searched, or the process has no descriptors."""
+    if not directory:
+        return None
+    path = os.path.abspath(f"{directory}/{file.name}")
+    known = _unreadable.pop(path, None)
+    try:
+        return file.decode(content_of(path, MAX_BYTES), parse)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        if error.errno in log.NO_RESOURCES:
+            raise
+        failure = Unreadable(DAMAGED, error.strerror or str(error))
+    except Unreadable as error:
+        failure = error
+    entry = _unreadable[path] = UnreadableFile(path, str(failure), _kept_path(path, failure.kind))
+    if read_only:
+        warn(f"{path} is {failure}")
+    else:
+        with contextlib.suppress(OSError):  # it has that name already, or `set_aside` will rename it
+            os.link(path, entry.kept, follow_symlinks=False)
+        if entry != known:
+            used = "with the valid entries" if failure.rest else "without it"
+            warn(f"{path} is {failure}: keeping it as {entry.kept}, continuing {used}")
+    return cast("T | None", failure.rest)
+
+
+def save(directory: str, file: Format, value: Mapping[str, Any]) -> None:
+    """Replace a file without waiting for the disk, unless `directory` is "". Raises OSError."""
+    if directory:
+        path = os.path.abspath(f"{directory}/{file.name}")
+        make_directory(os.path.dirname(path))
+        set_aside(path)
+        write_atomic(path, file.encode(value, indent=1).encode() + b"\n", mode=0o644)
+
+
+def set_aside(path: str) -> None:
+    """Keep the content of an unreadable file that is about to be replaced or removed. Raises OSError."""
+    entry = _unreadable.get(path)
+    if entry is not None:
+        if not os.path.lexists(entry.kept):
+            with contextlib.suppress(FileNotFoundError):
+                os.rename(path, entry.kept)
+        _unreadable.pop(path, None)
+
+
+def unreadable_files(directories: Iterable[str]) -> list[UnreadableFile]:
+    """Return the files in these directories that any process could not read, and that are still kept."""
+    files: dict[str, UnreadableFile] = {}
+    for directory in {os.path.abspath(directory) for directory in directories if directory}:
+        with contextlib.suppress(OSError):
+            for name in os.listdir(directory):
+                path = f"{directory}/{name}"
+                if entry := _unreadable.get(path):
+                    files[entry.kept] = entry if os.path.lexists(entry.kept) else entry._replace(kept=path)
+                elif match := KEPT_NAME.fullmatch(name):
+                    why = str(Unreadable(match[2], "see the log"))
+                    files.setdefault(path, UnreadableFile(f"{directory}/{match[1]}", why, path))
+    return sorted(files.values())
+
+
+def _kept_path(path: str, kind: str) -> str:
+    """Name the file after its last change, so that each start finds the same name."""
+    seconds, milliseconds = divmod(os.lstat(path).st_mtime_ns // 1_000_000, 1000)
+    return f"{path}.{kind}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
+
+
+def make_directory(path: str) -> None:
+    """Create a directory and its parents. With the umask of the daemon they could not be entered."""
+    if os.path.isdir(path):
+        return
+    parent = os.path.dirname(path)
+    if parent and not os.path.isdir(parent):
+        make_directory(parent)
+    with contextlib.suppress(FileExistsError):
+        os.mkdir(path)
+        os.chmod(path, DIRECTORY_MODE)
