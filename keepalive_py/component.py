@@ -7,11 +7,12 @@ and add it to the list in `daemon/`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from keepalive_py.config.model import Config
 from keepalive_py.health.events import Event
+from keepalive_py.problem import Problem
 
 __all__ = ["Component"]
 
@@ -35,8 +36,13 @@ class Component:
         """React to changes of health, of the table or of other components."""
 
     def status(self) -> Mapping[str, Any]:
-        """Return the state of the feature as JSON values: the source for API, CLI, metrics and dumps."""
+        """Return the state of the feature as JSON values: the source for API, CLI, metrics and dumps. It is
+        for display: no decision reads it."""
         return {}
+
+    def problems(self) -> Iterable[Problem]:
+        """Return what is wrong now, from what is known already: every request for the status calls it."""
+        return ()
 
     async def release(self, *, keep_table: bool) -> None:
         """Withdraw whatever leads clients to the table. It is emptied next, unless `keep_table`."""

@@ -11,11 +11,11 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from keepalive_py.announcer.drains import ConnectionMonitor, Drain, Drains
+from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing_monitor import RoutingMonitor
@@ -33,6 +33,9 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.events import Event
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.component import Node
+from keepalive_py.node.drains import Drain
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_json
 from keepalive_py.system.tasks import cancel_and_wait
@@ -69,7 +72,9 @@ class Announcer(Component):
         drift: DriftHandler,
         event_log: EventLog,
         event_counts: Counter[str],
+        node: Node,
     ) -> None:
+        self._node = node
         self.task: AnnouncerTask | None = None
         self.open_kernel: Callable[[], Rtnetlink] = Rtnetlink
         self.open_listener: Callable[[], Listener] = Listener
@@ -105,7 +110,9 @@ class Announcer(Component):
         """Raise OSError."""
         reporter = Reporter(self._event_log, self._event_counts)
         kernel, listener = self.open_kernel(), self.open_listener()
-        return AnnouncerTask(block, self._source, self._dataplane, self._drift, reporter, kernel, listener)
+        return AnnouncerTask(
+            block, self._source, self._dataplane, self._drift, reporter, kernel, listener, self._node
+        )
 
     def on_events(self, events: Sequence[Event]) -> None:
         self.wake()
@@ -114,6 +121,15 @@ class Announcer(Component):
         """Evaluate the addresses again, since health, table or modules changed."""
         if self.task is not None:
             self.task.wake()
+
+    @property
+    def is_active(self) -> bool:
+        return self.task is not None
+
+    def addresses(self) -> Iterator[HeldAddress]:
+        if self.task is not None:
+            for address, state in self.task.vips.states().items():
+                yield HeldAddress(address, AddressState(state.value))
 
     def status(self) -> dict[str, Any]:
         return {} if self.task is None else self.task.status
@@ -129,13 +145,11 @@ class Announcer(Component):
 
     def drains(self) -> Mapping[str, Drain]:
         """Return the drains by address, or `all` for the node."""
-        return {} if self.task is None else self.task.drains.current
+        return self._node.drains.current
 
     def change_drain(self, name: str, drain: Drain | None) -> None:
-        """Set or delete (None) the drain of an address, or of `all` for the node. Raise OSError."""
-        if self.task is not None:
-            self.task.drains.change(name, drain)
-            self.task.wake()
+        """Set or delete (None) the drain of an address, or of `all` for the node."""
+        self._node.drains.change(name, drain)
 
 
 class AnnouncerTask:
@@ -151,13 +165,15 @@ class AnnouncerTask:
         reporter: Reporter,
         kernel: Rtnetlink,
         listener: Listener,
+        node: Node,
     ) -> None:
         self.block = block
         self.status: dict[str, Any] = {}
         self.reporter = reporter
-        self.drains = Drains(block.state_directory)
+        self.drains = node.drains
+        self._node = node
         self.connections = ConnectionMonitor(dataplane, source.clock)
-        self.vips = VipStates(source, self.drains, self.connections, reporter)
+        self.vips = VipStates(source, node, self.connections, reporter)
         self.uplinks = UplinkMonitor(kernel, reporter, on_failure=self.wake)
         self.routing = RoutingMonitor(block, reporter, source.clock, self.vips.exported, self.wake)
         client = self.routing.client
@@ -253,8 +269,6 @@ class AnnouncerTask:
     async def _evaluate(self) -> None:
         with self.reporter.report_errors("count connections"):
             await self.connections.update(self.vips.draining_services())
-        with self.reporter.report_errors("read the drains"):
-            self.drains.load()
         with self.reporter.report_errors("read the uplinks"):
             await self.uplinks.update(self.routing.sessions)
         has_changed = self.vips.evaluate(self.uplinks.availability())
@@ -262,6 +276,7 @@ class AnnouncerTask:
             await self.addresses.update(self.vips.states())
         if has_changed:
             self._changed.set()
+            self._node.on_change()
             self.routing.poll_soon()
         self._write_status(running=True)
 

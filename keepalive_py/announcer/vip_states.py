@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from keepalive_py.announcer.drains import ConnectionMonitor, Drain, Drains
+from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.policy import Timing, VipObservation, VipPolicy, VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusReader, modules
@@ -15,6 +15,8 @@ from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.health.eligibility import Eligibility, Tristate, VipStatus, eligibility
 from keepalive_py.net import Address
+from keepalive_py.node.component import Node
+from keepalive_py.node.drains import Drain
 from keepalive_py.plan.table import ServiceKey
 
 VISIBLE: Final = (VipState.ANNOUNCED, VipState.DRAINING)
@@ -24,11 +26,11 @@ class VipStates:
     """The state of every virtual address, and the reasons for it."""
 
     def __init__(
-        self, source: ServiceSource, drains: Drains, connections: ConnectionMonitor, reporter: Reporter
+        self, source: ServiceSource, node: Node, connections: ConnectionMonitor, reporter: Reporter
     ) -> None:
         self.policies: dict[Address, VipPolicy] = {}
         self._source = source
-        self._drains = drains
+        self._node = node
         self._connections = connections
         self._reporter = reporter
         self._block = BgpAnnouncer()
@@ -106,7 +108,8 @@ class VipStates:
         self, address: Address, uplinks: Mapping[str, Tristate], required: Mapping[str, Tristate]
     ) -> bool:
         vip, policy = self._vips[address], self.policies[address]
-        status = VipStatus(self._services.services(vip), vip.at_least, uplinks, required)
+        obstacle = self._node.obstacles.get(address, "")
+        status = VipStatus(self._services.services(vip), vip.at_least, uplinks, required, obstacle)
         result = self._eligibilities[address] = eligibility(status)
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)
@@ -118,7 +121,7 @@ class VipStates:
         return True
 
     def _drain_of(self, address: Address) -> Drain | None:
-        return self._leaving.get(address) or self._drains.of(address, time.time())
+        return self._leaving.get(address) or self._node.drains.of(address, time.time())
 
     def _log_change(
         self, address: Address, before: VipState, result: Eligibility, drain: Drain | None

@@ -25,6 +25,8 @@ from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES, ApiError, not_found, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.override import Key, Override
+from keepalive_py.node.addresses import HeldAddress
+from keepalive_py.node.departure import Peer, departure_obstacle
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
@@ -162,25 +164,17 @@ class Membership:
     async def delete_overrides(self, keys: Iterable[Key], by: str) -> None:
         await self._wait_applied(self._overrides.delete(self._client, keys, by))
 
-    def check_departure(self, addresses: Iterable[str]) -> None:
+    def check_departure(self, addresses: Iterable[HeldAddress]) -> None:
         """Raise ApiError if another node is out of service, as far as this node knows, or too few others
-        announce one of these addresses."""
+        can serve one of these addresses."""
         self._lock.check_free(self._lock.outage)
-        minimum, nodes = self.block.min_announcing_nodes, self._nodes.by_name
-        for address in addresses:
-            others = [
-                name
-                for name, node in nodes.items()
-                if name != self.node and address in node.get("addresses", ())
-            ]
-            if len(others) < minimum:
-                by = f"only by {', '.join(others)}" if others else "by no other node"
-                raise ApiError(
-                    409,
-                    TOO_FEW_NODES,
-                    f"{address} is announced {by}, but {minimum} must remain",
-                    "or force it",
-                )
+        peers = [
+            Peer(name, frozenset(node.get("addresses", ())), frozenset(node.get("standby", ())))
+            for name, node in self._nodes.by_name.items()
+            if name != self.node
+        ]
+        if obstacle := departure_obstacle(addresses, peers, self.block.min_announcing_nodes):
+            raise ApiError(409, TOO_FEW_NODES, obstacle, "or force it")
 
     async def begin_outage(self, action: str, by: str, reason: str, seconds: float, *, force: bool) -> None:
         """Take the maintenance lock."""

@@ -12,6 +12,7 @@ from keepalive_py.cluster.etcd import EtcdClient, Item
 from keepalive_py.control.backend import Configurations
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.sessions.replication.members import ADDRESS_FIELD
 from keepalive_py.system.switch_interval import TimeSlice
 
@@ -23,13 +24,13 @@ Json = dict[str, Any]
 
 
 class NodeDescription:
-    """Describes this node. `addresses` are those that it announces, `replication_address` that at which it
+    """Describes this node. `addresses` are its virtual addresses, `replication_address` that at which it
     takes copies of sessions, or ""."""
 
     def __init__(
         self,
         services: Callable[[], Iterable[ServiceState]],
-        addresses: Callable[[], Iterable[str]],
+        addresses: Callable[[], Iterable[HeldAddress]],
         replication_address: Callable[[], str],
         configuration: Configurations,
     ) -> None:
@@ -56,13 +57,17 @@ class NodeDescription:
             "generation": configuration["generation"],
             "digest": configuration["digest"],
             "refused": configuration["refused"] is not None,
-            "addresses": sorted(self._addresses()),
+            "addresses": self._addresses_in(AddressState.SERVING),
+            "standby": self._addresses_in(AddressState.STANDBY),
             ADDRESS_FIELD: self._replication_address(),
             "servers": total,
             "pool": await self._pool_digest(configuration["digest"]),
             "down_count": len(down),
             "down": sorted(down)[:MAX_DOWN],
         }
+
+    def _addresses_in(self, state: AddressState) -> list[str]:
+        return sorted({str(held.address) for held in self._addresses() if held.state is state})
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all servers. Nodes with the same one can be compared."""

@@ -28,7 +28,9 @@ from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.health.events import Event
+from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
+from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -85,6 +87,16 @@ class Components:
                 status[component.name] = component.status()
         return status
 
+    def problems(self) -> list[Problem]:
+        """Return the problems of all components, the critical ones first."""
+        problems: list[Problem] = []
+        for component in self:
+            own = [Problem("internal_error", "its state is unknown", component.name, remedy="see the log")]
+            with log.guard(component.name):
+                own = list(component.problems())
+            problems += own
+        return sorted(problems, key=lambda problem: problem.severity is not Severity.CRITICAL)
+
     async def release(self, *, keep_table: bool) -> None:
         """Release in reverse order: the control API goes first, so that no request arrives during the
         stop."""
@@ -121,22 +133,29 @@ def create_components(
     drift = DriftHandler(
         lambda: writer.policy.drift is DriftPolicy.REPAIR, lambda text: writer.drift.count(VIP_MOVED, text)
     )
-    announcer = Announcer(source, dataplane, drift, balancer.event_log, balancer.statistics.events)
+    node = Node(state)
+    announcer = Announcer(source, dataplane, drift, balancer.event_log, balancer.statistics.events, node)
     balancer.on_change = announcer.wake
     settings = KernelSettings(dataplane)
     vrrp = VrrpComponent(
         balancer.event_log, notifier, balancer.engine.launcher, balancer.event_checks.bfd,
-        lambda: balancer.services, settings.on_vrrp_role, vrrp_options,
+        lambda: balancer.services, settings.on_vrrp_role, vrrp_options, node,
     )  # fmt: skip
+    node.holders += [announcer, vrrp]
     replicator = SessionReplicator(dataplane.name, state)
     description = NodeDescription(
         lambda: balancer.services,
-        lambda: announced_addresses(announcer, vrrp),
+        node.addresses,
         lambda: replicator.published_address,
         configurations,
     )
     switch = FileSwitch(lambda: balancer.services, configurations, lambda: run_new_checks(balancer))
+    cluster = ClusterComponent(
+        NodeParts(balancer.overrides, description, switch, state, request_reload, replicator.on_nodes)
+    )
+    node.on_change = lambda: cluster.on_events(())
     return [
+        node,
         settings,
         # Before the announcer, which may wait for a drain: the addresses decide which services are checked.
         HaSuspend(balancer),
@@ -150,22 +169,9 @@ def create_components(
         LocalAddresses(dataplane.name, state.path),
         balancer.event_checks,
         balancer.overrides,
-        ClusterComponent(
-            NodeParts(balancer.overrides, description, switch, state, request_reload, replicator.on_nodes)
-        ),  # after the overrides, which it changes
+        cluster,  # after the overrides, which it changes
         ReloadTimeFile(request_reload),
         AutoPriority(),
         # After all that cause events: its scripts and mails are the last to end.
         notifier,
     ]
-
-
-def announced_addresses(announcer: Announcer, vrrp: VrrpComponent) -> set[str]:
-    """Return the virtual addresses that lead clients to this node."""
-    vips: Mapping[str, Mapping[str, Any]] = announcer.status().get("vips", {})
-    instances: Sequence[Mapping[str, Any]] = vrrp.status().get("instances", ())
-    masters = [instance for instance in instances if instance["state"] == "MASTER"]
-    return {
-        *(address for address, vip in vips.items() if vip["state"] == "announced"),
-        *(address for instance in masters for address in instance["addresses"]),
-    }

@@ -46,6 +46,7 @@ from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.node.component import Node
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.vrrp.component import VrrpComponent
@@ -106,6 +107,9 @@ class ControlBackend:
             "overrides": len(balancer.overrides.overrides.by_key),
             "configuration": self._configurations.summary(),
             "announcer": announcer_summary(status[Announcer.name]),
+            "vrrp": dict(Counter(each["state"] for each in status[VrrpComponent.name].get("instances", ()))),
+            "drains": sorted(self._components.get(Node).drains.active(time.time())),
+            "problems": [problem.as_json() for problem in self._components.problems()],
             "modules": {name: module["state"] for name, module in modules.items()},
             "client_addresses": status[OptionInserter.name],
             "local_addresses_full": status[LocalAddresses.name].get("full", []),
@@ -203,13 +207,13 @@ class ControlBackend:
             return await self._overrides.create(wanted, by)
         membership = self._membership if wanted["node"] else None
         if membership is None:
-            return self._drains.create(wanted, by)
+            return await self._drains.create(wanted, by)
         if not wanted["force"]:
             self._check_departure(membership)
         reason, seconds = wanted["reason"], wanted["seconds"]
         await membership.begin_outage(DRAINED, by, reason, seconds, force=wanted["force"])
         try:
-            return self._drains.create(wanted, by)
+            return await self._drains.create(wanted, by)
         except ApiError:
             await membership.end_outage()
             raise
@@ -217,14 +221,13 @@ class ControlBackend:
     async def delete_override(self, wanted: Mapping[str, Any], by: str) -> Json:
         if target_of(wanted) == "server":
             return await self._overrides.delete(wanted, by)
-        deleted = self._drains.delete(wanted, by)
+        deleted = await self._drains.delete(wanted, by)
         if wanted["node"] and self._membership is not None:
             await self._membership.end_outage()
         return deleted
 
     def _check_departure(self, membership: Membership) -> None:
-        vips = self._components.get(Announcer).status().get("vips", {})
-        membership.check_departure(address for address, vip in vips.items() if vip["state"] == "announced")
+        membership.check_departure(self._components.get(Node).addresses())
 
     def _stop_obstacle(self) -> str:
         """Return why this node should not stop now, or ""."""
@@ -249,8 +252,7 @@ class ControlBackend:
 
     @property
     def _drains(self) -> DrainRequests:
-        announcer, vrrp = self._components.get(Announcer), self._components.get(VrrpComponent)
-        return DrainRequests(announcer, vrrp, self._balancer.event_log)
+        return DrainRequests(self._components.get(Node), self._balancer.event_log)
 
 
 def count_servers(services: list[ServiceState], emptied_by_override: int) -> Json:

@@ -29,6 +29,7 @@ class EligibilityReason(enum.Enum):
     NO_SERVICE = "no_service"
     QUORUM = "quorum"
     TABLE = "table"
+    FORWARDING = "forwarding"
     UPLINKS = "uplinks"
     MODULE = "module"
     INITIAL_CHECKS = "initial_checks"
@@ -59,12 +60,14 @@ class ServiceStatus:
 @dataclass(frozen=True, slots=True)
 class VipStatus:
     """The conditions for one address. `at_least`: how many of its services must be up (0: all). `uplinks`:
-    whether each is up; empty: not required. `modules`: whether each required one is loaded."""
+    whether each is up; empty: not required. `modules`: whether each required one is loaded. `obstacle`: why
+    none of its services can be forwarded."""
 
     services: Sequence[ServiceStatus]
     at_least: int = 0
     uplinks: Mapping[str, Tristate] = field(default_factory=dict)
     modules: Mapping[str, Tristate] = field(default_factory=dict)
+    obstacle: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +82,8 @@ class Eligibility:
 
 def eligibility(status: VipStatus) -> Eligibility:
     """Return the first NO of services, modules and uplinks, then the first UNKNOWN, then YES."""
+    if status.obstacle:
+        return Eligibility(Tristate.NO, EligibilityReason.FORWARDING, status.obstacle)
     results = [_services(status), _modules(status.modules), _uplinks(status.uplinks)]
     for standing in (Tristate.NO, Tristate.UNKNOWN):
         for result in results:

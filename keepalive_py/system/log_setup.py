@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 
 import structlog
 
-from keepalive_py.daemon.options import Options
 from keepalive_py.system.log_handlers import Console, LogFile, LogHandler, LogLine, Syslog, is_journal
+from keepalive_py.system.options import Options
 
 INFO, DEBUG = 20, 10  # the numbers of the logging module
 

@@ -13,8 +13,8 @@ import resource
 from collections.abc import Callable, Iterator
 
 from keepalive_py.config.model import GlobalDefs
-from keepalive_py.daemon.options import Options
 from keepalive_py.system.atomic_write import open_null, write_setting
+from keepalive_py.system.options import Options
 
 DEFAULT_UMASK = 0o177
 LOCK_CURRENT_AND_FUTURE = 1 | 2  # MCL_CURRENT | MCL_FUTURE

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from keepalive_py.bfd.component import BfdChecks
@@ -16,14 +16,17 @@ from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.events import Event
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.net import Address
+from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing.children import Launcher
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import WorkerProcess
 from keepalive_py.vrrp import messages
-from keepalive_py.vrrp.drain import NodeDrain
 from keepalive_py.vrrp.handover import find_offered_masters, load_masters, save_masters
 from keepalive_py.vrrp.notifications import Notifications
 from keepalive_py.vrrp.process_settings import VrrpSettings
@@ -67,6 +70,7 @@ class VrrpComponent(Component):
         services: Callable[[], Iterable[ServiceState]],
         on_role: OnRole,
         options: VrrpOptions,
+        node: Node,
     ) -> None:
         self._options = options
         self._event_log = event_log
@@ -79,7 +83,7 @@ class VrrpComponent(Component):
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
         self._inherited: tuple[str, ...] = ()
-        self.drain = NodeDrain(options.state, self._send_drain)
+        self._node = node
         self._stopped = asyncio.Event()
         self._status_request: asyncio.TimerHandle | None = None
         self._status_task: asyncio.Task[None] | None = None
@@ -100,13 +104,12 @@ class VrrpComponent(Component):
             self._masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
             for name in self._masters:
                 self._on_role(name, True)
-            await self.drain.load()
             self._worker = WorkerProcess("VRRP", MODULE, self._on_message, self._on_start)
             await self._worker.start()
             self._status_task = asyncio.create_task(self._read_status(), name="VRRP status")
         else:
             self._rename(match_routers(before.routers, self._settings.routers))
-            self._worker.send(messages.Configure(self._settings))
+            self._worker.send(messages.Configure(self._settings, yielding=self._yielding()))
             if config.global_defs.fifo_write_vrrp_states_on_reload:
                 self._notifications.repeat_states(self._instances)
 
@@ -130,7 +133,7 @@ class VrrpComponent(Component):
         return {
             "pid": self._worker.pid,
             "restarts": self._worker.restarts,
-            "drained": self.drain.text,
+            "drained": str(self._node.drains.of(None, time.time()) or ""),
             "instances": list(self._instances.values()),
             "groups": dict(self._groups),
         }
@@ -148,6 +151,54 @@ class VrrpComponent(Component):
 
     async def close(self, *, keep_table: bool) -> None:
         self._trackers.close()
+
+    # ------------------------------------------------------------ as holder of addresses
+
+    def addresses(self) -> Iterator[HeldAddress]:
+        for name, addresses in self._addresses_by_instance().items():
+            if name in self._masters:
+                state = AddressState.SERVING
+            elif self._is_drained(addresses):
+                state = AddressState.DRAINED
+            elif self._instances.get(name, {}).get("state") == "BACKUP":
+                state = AddressState.STANDBY
+            else:
+                state = AddressState.UNFIT
+            yield from (HeldAddress(address, state, is_exclusive=True) for address in addresses)
+
+    def wake(self) -> None:
+        if self._worker is not None:
+            self._worker.send(messages.YieldMastership(self._yielding()))
+
+    def problems(self) -> Iterator[Problem]:
+        for name, addresses in self._addresses_by_instance().items():
+            status, where = self._instances.get(name, {}), f"vrrp_instance {name}"
+            faults = dict(status.get("faults", {}))
+            if self._is_drained(addresses):
+                faults.pop("yield", None)
+            if faults:
+                remedy = "mend the cause; the instance returns by itself"
+                yield Problem("vrrp_fault", "cannot become master", where, "; ".join(faults.values()), remedy)
+            if refused := status.get("refused_advert"):
+                what = "refuses adverts, so there may be two masters"
+                remedy = "give the instance the same settings on all nodes"
+                yield Problem("vrrp_advert_refused", what, where, str(refused), remedy)
+
+    def _addresses_by_instance(self) -> dict[str, list[Address]]:
+        return {
+            each.name: [line.address for line in (*each.virtual_addresses, *each.excluded_addresses)]
+            for each in self._settings.interfaces.instances
+        }
+
+    def _is_drained(self, addresses: Iterable[Address]) -> bool:
+        return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
+
+    def _yielding(self) -> dict[str, str]:
+        return {
+            name: reason
+            for name, addresses in self._addresses_by_instance().items()
+            if (reason := self._node.reason_to_yield(addresses))
+        }
 
     # ------------------------------------------------------------ the process
 
@@ -178,7 +229,7 @@ class VrrpComponent(Component):
             hasten_start(self._worker.pid)
         directory, masters = self._options.state.path, tuple(sorted(self._masters))
         self._worker.send(
-            messages.Configure(self._settings, masters, directory, self.drain.text, self._inherited)
+            messages.Configure(self._settings, masters, directory, self._yielding(), self._inherited)
         )
         self._worker.send(messages.TrackerValues(tuple(self._trackers.values.items())))
         self._write_pid(f"{self._worker.pid}\n")
@@ -193,10 +244,6 @@ class VrrpComponent(Component):
     def _send_values(self, values: Sequence[tuple[TrackedObject, int]]) -> None:
         if self._worker is not None:
             self._worker.send(messages.TrackerValues(tuple(values)))
-
-    def _send_drain(self) -> None:
-        if self._worker is not None:
-            self._worker.send(messages.YieldMastership(self.drain.current is not None, self.drain.text))
 
     async def _read_status(self) -> None:
         while True:
@@ -243,6 +290,7 @@ class VrrpComponent(Component):
             self._masters.add(name)
         else:
             self._masters.discard(name)
+        self._node.on_change()
         if self._status_request is None:
             self._status_request = asyncio.get_running_loop().call_later(STATUS_DELAY, self._request_status)
 

@@ -21,14 +21,14 @@ __all__ = [
 @dataclass(frozen=True, slots=True)
 class Configure:
     """Use these settings. `masters`: instances that were masters in the previous process and continue.
-    `state_directory`: "" if nothing is saved. `yield_reason`: see YieldMastership; it has to be known at the
+    `state_directory`: "" if nothing is saved. `yielding`: see YieldMastership; it has to be known at the
     start, because a router with priority 255 is master at once. `inherited`: masters that were taken over
     from keepalived."""
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
     state_directory: str = ""
-    yield_reason: str = ""
+    yielding: Mapping[str, str] = field(default_factory=dict)
     inherited: tuple[str, ...] = ()
 
 
@@ -48,10 +48,9 @@ class RequestStatus:
 
 @dataclass(frozen=True, slots=True)
 class YieldMastership:
-    """Hand the virtual addresses over to another node (True), or take part again (False)."""
+    """These instances hand their addresses over to another node, each for its reason. Others take part."""
 
-    is_active: bool
-    reason: str = ""
+    reasons: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)

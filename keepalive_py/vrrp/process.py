@@ -39,7 +39,6 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
         lambda event: speaker.on_interface_event(event), first.state_directory, first.inherited
     )
     speaker = Speaker(interfaces, channel.send)
-    speaker.yield_mastership(first.yield_reason)
     received_again = [first]
     keep = False
     scheduled: ProcessSettings | None = None
@@ -53,7 +52,7 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
                     ctypes.CDLL(None).mlockall(MCL_CURRENT | MCL_FUTURE)
                 with contextlib.suppress(OSError):
                     write_setting(NAME_FILE, message.settings.process.name)
-                await speaker.configure(message.settings, message.masters)
+                await speaker.configure(message.settings, message.masters, message.yielding)
                 report_masters(speaker, message.inherited)
                 gc.collect()
                 gc.freeze()  # a collection of the long-lived objects would delay adverts
@@ -63,7 +62,7 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
             elif isinstance(message, messages.TrackerValues):
                 speaker.on_values(message.values)
             elif isinstance(message, messages.YieldMastership):
-                speaker.yield_mastership(message.reason if message.is_active else "")
+                speaker.yield_mastership(message.reasons)
             elif isinstance(message, messages.RequestStatus):
                 send_status(speaker, channel, clears=message.clears_statistics)
     if not keep:

@@ -1,8 +1,9 @@
-"""The house rules that a tool can hold: ranks of rooms, purity, no cycles."""
+"""The house rules that a tool can hold: layers, purity, no cycles."""
 
 from __future__ import annotations
 
 import ast
+import graphlib
 import re
 from collections import Counter
 from pathlib import Path
@@ -13,29 +14,21 @@ PACKAGE = Path(__file__).resolve().parents[2] / "keepalive_py"
 TESTS = Path(__file__).resolve().parent
 MAP = PACKAGE.parent / "docs" / "architecture.md"
 
-RANKS = {
-    "dataclasses": -1, "errors": 0, "net": 0, "__init__": 0, "daemon.options": 0,
-    "config": 1,
-    "health": 2, "plan": 2, "ecmp": 2,
-    "kernel.codecs": 2.4,  # the values of `plan` travel in netlink messages
-    "wire": 2.5,
-    "sources": 2.6,
-    "system.atomic_write": 2.7,  # the one module that writes files
-    "component": 2.8,
-    "system": 2.8,
-    "control.event_log": 2.9,  # every feature writes to it
-    "checkers": 3, "kernel": 3,
-    "sessions": 3.5, "sessions.replication": 3.6,
-    "probing": 4, "bfd": 4, "track_file": 4,
-    "dataplane": 4.2, "notify": 4.2,
-    "announcer": 4.4, "vrrp": 4.45,
-    "control": 4.5,  # sees the daemon through a Protocol of its own
-    "client_address": 4.6, "cluster": 4.6,
-    "daemon": 5, "lab": 5.5, "testing": 6,
-    "cli": 6, "__main__": 7, "pytest_plugin": 7,
-    "printable": 0,
+LAYERS = {
+    "pure": {
+        "__init__", "dataclasses", "errors", "net", "printable", "problem",
+        "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
+    },
+    "host": {"system", "sources", "kernel", "component"},
+    "services": {
+        "checkers", "probing", "bfd", "track_file", "notify", "sessions", "dataplane", "control", "node",
+    },
+    "features": {"announcer", "vrrp", "cluster", "client_address"},
+    "daemon": {"daemon"},
+    "programs": {"cli", "testing", "lab", "pytest_plugin", "__main__"},
 }  # fmt: skip
-PURE = {"net", "printable", "config", "wire", "kernel.codecs", "health", "plan", "ecmp"}
+LAYER_OF = {name: layer for layer, names in LAYERS.items() for name in names}
+PURE = LAYERS["pure"] - {"__init__", "errors"}  # they read the version, and the texts of errno
 FORBIDDEN_IN_PURE = {
     "asyncio", "os", "time", "subprocess", "logging", "select", "threading", "structlog",
     "pathlib", "io", "glob", "tempfile", "shutil", "datetime", "random", "secrets", "signal", "fcntl",
@@ -49,13 +42,13 @@ MODULES = sorted(path for path in PACKAGE.rglob("*.py") if path.name != "_versio
 
 
 def room(path: Path) -> str:
-    """Return the longest prefix of the module's name that has a rank."""
+    """Return the longest prefix of the module's name that has a layer."""
     parts = path.relative_to(PACKAGE).with_suffix("").parts
-    return ranked(".".join(parts))
+    return package_of(".".join(parts))
 
 
-def ranked(name: str) -> str:
-    while name not in RANKS and "." in name:
+def package_of(name: str) -> str:
+    while name not in LAYER_OF and "." in name:
         name = name.rpartition(".")[0]
     return name
 
@@ -70,35 +63,47 @@ def imports(path: Path) -> list[tuple[str, list[str]]]:
     return found
 
 
+def imported_packages(path):
+    names = (
+        f"{module}.{name}".removeprefix("keepalive_py").strip(".")
+        for module, names in imports(path)
+        if module.startswith("keepalive_py")
+        for name in names or [""]
+    )
+    return set(map(package_of, names)) - {"__version__", "_version", room(path)}
+
+
 def test_the_table_of_packages_in_the_documentation_is_true() -> None:
-    rows = re.findall(r"^\| (-?[\d.]+)(?: pure)? \| (.+?) \| (.+) \|$", MAP.read_text(), re.MULTILINE)
+    rows = re.findall(rf"^\| ({'|'.join(LAYERS)}) \| (.+?) \| (.+) \|$", MAP.read_text(), re.MULTILINE)
     documented = set()
-    for rank, names, content in rows:
+    for layer, names, content in rows:
         for name in re.findall(r"`([\w/]+?)/?`", names):
             documented.add(name)
-            assert RANKS[name.replace("/", ".")] == float(rank), name
+            assert LAYER_OF[package_of(name.replace("/", "."))] == layer, name
             for folder in re.findall(r"`(\w+)/`", content):
                 assert next((PACKAGE / name).rglob(folder), None), f"{name} has no folder {folder}"
     assert documented >= {path.parent.name for path in PACKAGE.glob("*/__init__.py")}
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda path: str(path.relative_to(PACKAGE)))
-def test_a_room_imports_only_lower_ranks_and_itself(path: Path) -> None:
-    here = room(path)
-    assert here in RANKS, f"{here} has no rank: add it to the table and to docs/architecture.md"
-    for module, names in imports(path):
-        if not module.startswith("keepalive_py"):
-            continue
-        prefix = module.removeprefix("keepalive_py").removeprefix(".")
-        for name in names or [""]:
-            target = ranked(f"{prefix}.{name}".strip("."))
-            if target in {"__version__", "_version", here}:
-                continue
-            assert RANKS[target] < RANKS[here], f"{here} (rank {RANKS[here]}) imports {target}"
+def test_no_package_imports_a_higher_layer_or_another_feature_and_there_is_no_cycle():
+    height, graph = list(LAYERS).index, {}
+    for path in MODULES:
+        here = room(path)
+        assert here in LAYER_OF, f"{here} has no layer: add it to LAYERS and to docs/architecture.md"
+        for target in imported_packages(path):
+            assert height(LAYER_OF[target]) <= height(LAYER_OF[here]), f"{path} imports {target}"
+            assert not {here, target} <= LAYERS["features"], f"{path} imports {target}"
+            graph.setdefault(here, set()).add(target)
+    graphlib.TopologicalSorter(graph).prepare()  # raises CycleError
+
+
+def is_pure(path):
+    """It is in a pure package, or the first line of its docstring says so."""
+    return room(path) in PURE or bool(re.match(r'""".* Pure[.;]', path.read_text()))
 
 
 @pytest.mark.parametrize(
-    "path", [p for p in MODULES if room(p) in PURE], ids=lambda path: str(path.relative_to(PACKAGE))
+    "path", list(filter(is_pure, MODULES)), ids=lambda path: str(path.relative_to(PACKAGE))
 )
 def test_a_pure_room_does_no_io_and_reads_no_clock(path: Path) -> None:
     for module, names in imports(path):
@@ -195,11 +200,10 @@ def test_every_test_module_has_a_name_of_its_own() -> None:
 
 
 WRITERS = {
-    "system.atomic_write",
     "lab",
     "testing",
     "pytest_plugin",
-}  # the last three are tools, in directories of their own
+}  # tools, in directories of their own
 METHODS_THAT_WRITE = {"write_text", "write_bytes", "mkfifo", "mknod"}
 
 
@@ -235,7 +239,9 @@ def test_the_rule_for_writing_finds(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [p for p in MODULES if room(p) not in WRITERS], ids=lambda path: str(path.relative_to(PACKAGE))
+    "path",
+    [p for p in MODULES if room(p) not in WRITERS and p != PACKAGE / "system/atomic_write.py"],
+    ids=lambda path: str(path.relative_to(PACKAGE)),
 )
 def test_files_are_opened_for_writing_in_one_module(path: Path) -> None:
     """`replacing` knows what another user could have put there."""

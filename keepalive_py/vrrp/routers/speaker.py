@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.net import Family
@@ -35,14 +35,16 @@ class Speaker:
         self.values: dict[TrackedObject, int] = {}
         self.adverts = AdvertExchange(interfaces, notify)
         self.links = LinkStates(interfaces, self.on_interface_event)
-        self.yield_reason = ""
+        self.yielding: Mapping[str, str] = {}
         self.starts_at = 0.0
         self._host = RouterHost(self.ports, interfaces, self.adverts, notify)
         self._loop = asyncio.get_running_loop()
 
     # ------------------------------------------------------------ configuration
 
-    async def configure(self, settings: VrrpSettings, masters: Collection[str] = ()) -> None:
+    async def configure(
+        self, settings: VrrpSettings, masters: Collection[str] = (), yielding: Mapping[str, str] | None = None
+    ) -> None:
         """Use new settings. Adverts of unchanged masters go on meanwhile."""
         is_first = not self.settings.is_used
         self.links.configure(settings.link_delays)
@@ -58,6 +60,7 @@ class Speaker:
             delay = max((router.startup_delay for router in settings.routers), default=0.0)
             since_boot = time.clock_gettime(time.CLOCK_BOOTTIME)
             self.starts_at = self._loop.time() + max(delay, settings.boot_delay - since_boot)
+        self.yielding = yielding or {}
         kept = {new: self.ports[old] for new, old in former.items()}
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
@@ -180,8 +183,8 @@ class Speaker:
         router, now = port.router, self._loop.time()
         effect = self._effect_on(port)
         faults = {**effect.faults, **self._own_faults(port)}
-        if self.yield_reason:
-            faults["yield"] = self.yield_reason
+        if reason := self.yielding.get(router.settings.name):
+            faults["yield"] = reason
         for key, detail in faults.items():  # first, so that a router stays in FAULT from one to the next
             if router.faults.get(key) != detail:
                 router.set_fault(key, detail, now)
@@ -210,9 +213,9 @@ class Speaker:
 
     # ------------------------------------------------------------ hand-over and stop
 
-    def yield_mastership(self, reason: str) -> None:
-        """Hand all addresses over to other nodes; with "" take part again."""
-        self.yield_reason = reason
+    def yield_mastership(self, reasons: Mapping[str, str]) -> None:
+        """Hand the addresses of these instances over to other nodes. All others take part."""
+        self.yielding = reasons
         for port in list(self.ports.values()):
             self.evaluate(port)
 

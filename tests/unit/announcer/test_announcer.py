@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.announcer import routing_monitor
-from keepalive_py.announcer.drains import ALL, COUNTER_INTERVAL, Drain
+from keepalive_py.announcer.drains import COUNTER_INTERVAL
 from keepalive_py.announcer.routing import bird
 from keepalive_py.announcer.routing.client import Exports, RoutingDaemonError, Session
 from keepalive_py.dataplane.interface import Counters
+from keepalive_py.node.drains import ALL, Drain
 from keepalive_py.pytest_plugin import StartDaemon
 from keepalive_py.system import log
 from keepalive_py.testing import Daemon

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from keepalive_py.announcer.drains import ALL, Drain, Drains
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Position
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange, Place
@@ -174,27 +173,3 @@ def test_a_crash_at_any_point_leaks_nothing(
     kernel.patience = 10**9
     loopback(kernel, directory).place({})
     assert kernel.held == {}
-
-
-def test_a_changed_drain_leaves_the_others_and_is_there_after_a_restart(tmp_path: Path) -> None:
-    drains = Drains(str(tmp_path))
-    drains.change(str(A), Drain("me", "why", 0.0, 100.0))
-    assert drains.of(A, 99.0) == Drain("me", "why", 0.0, 100.0)
-    assert drains.of(A, 100.0) is None
-    assert drains.of(B, 0.0) is None
-    again = Drains(str(tmp_path))
-    again.change(ALL, Drain())  # before anything else has read the file
-    assert again.current == {str(A): Drain("me", "why", 0.0, 100.0), ALL: Drain()}
-    assert again.of(B, 1e12) is not None
-    again.change(str(A), None)
-    restarted = Drains(str(tmp_path))
-    restarted.load()
-    assert restarted.current == {ALL: Drain()}
-
-
-@pytest.mark.parametrize("text", ["", "[]", "{", '{"all": 3}', '{"all": {"expires_at": "x"}}', "\0"])
-def test_a_drain_file_that_makes_no_sense_drains_nothing(tmp_path: Path, text: str) -> None:
-    (tmp_path / "drains.json").write_text(text)
-    drains = Drains(str(tmp_path))
-    drains.load()
-    assert drains.current == {}

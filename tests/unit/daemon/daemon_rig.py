@@ -20,6 +20,9 @@ from keepalive_py.dataplane import MemoryDataplane
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.messages.names import rs_name
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
+from keepalive_py.net import parse_address
+from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.component import Node
 from keepalive_py.testing.in_process import InProcessDaemon
 
 REFUSED = Failed(Reason.REFUSED)
@@ -123,3 +126,22 @@ class Rig:
 
 
 Start = Callable[..., Awaitable[Rig]]
+
+
+class Announced:
+    """A holder that serves these addresses."""
+
+    is_active = True
+
+    def __init__(self, rig, *addresses):
+        node = rig.components.get(Node)
+        node.holders.append(self)
+        self.drains = node.drains
+        self.held = [HeldAddress(parse_address(address), AddressState.SERVING) for address in addresses]
+        self.woken = 0
+
+    def addresses(self):
+        return self.held
+
+    def wake(self):
+        self.woken += 1

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 from daemon_rig import config_of, virtual_server
 
-from keepalive_py.announcer.drains import Drain, Drains
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.overrides.store import OverrideStore
@@ -21,6 +20,7 @@ from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.health.override import Action, Override
 from keepalive_py.kernel.address_ownership import Ownership, boot_id
+from keepalive_py.node.drains import Drain, Drains
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -85,7 +85,7 @@ READERS: list[tuple[str, Callable[[StateDirectory], object]]] = [
     (OWNED, owned_before),
     *((name, look_at_generations) for name in CONFIGURATIONS),
     (OVERRIDES, load_overrides),
-    ("drains.json", lambda directory: Drains(directory.path).load()),
+    ("drains.json", lambda directory: asyncio.run(Drains(directory).load())),
     ("announcer.json", lambda directory: Ownership(directory.path).load()),
 ]
 

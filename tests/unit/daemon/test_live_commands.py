@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
-import types
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 import pytest
-from daemon_rig import Rig, Start, virtual_server
+from daemon_rig import Announced, Rig, Start, virtual_server
 
 from keepalive_py import __version__
-from keepalive_py.announcer.drains import Drains
 from keepalive_py.cli.ctl import main
 from keepalive_py.client_address.component import ModuleKeeper
 from keepalive_py.client_address.flavours import wanted
@@ -185,21 +183,17 @@ async def test_a_drain_that_waits(rig: Rig, ask: Ask) -> None:
 
 async def test_concurrent_drains_of_addresses_lose_nothing(rig: Rig, ask: Ask, tmp_path: Path) -> None:
     vips = [f"192.0.2.{number}" for number in range(1, 9)]
-    status = {"vips": {vip: {"state": "announced"} for vip in vips}}
-    work = types.SimpleNamespace(drains=Drains(str(tmp_path)), status=status, wake=lambda: None)
-    rig.announcer.task = work  # type: ignore[assignment]
+    await Announced(rig, *vips).drains.load(str(tmp_path))
 
     def persisted() -> set[str]:
-        return set(json.loads((tmp_path / "drains.json").read_text()))
+        saved = json.loads((tmp_path / "drains.json").read_text())
+        return {name for name, drain in saved.items() if isinstance(drain, dict)}
 
-    try:
-        await asyncio.gather(*(ask("drain", "--vip", vip) for vip in vips))
-        assert persisted() == set(vips)
-        deleted = (ask("undrain", "--vip", vip) for vip in vips[::2])
-        await asyncio.gather(*deleted, ask("drain", "--node"))
-        assert persisted() == {*vips[1::2], "all"}
-    finally:
-        rig.announcer.task = None
+    await asyncio.gather(*(ask("drain", "--vip", vip) for vip in vips))
+    assert persisted() == set(vips)
+    deleted = (ask("undrain", "--vip", vip) for vip in vips[::2])
+    await asyncio.gather(*deleted, ask("drain", "--node"))
+    assert persisted() == {*vips[1::2], "all"}
 
 
 async def test_the_daemons_refusal_is_shown(ask: Ask) -> None:

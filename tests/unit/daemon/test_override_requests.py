@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from daemon_rig import Rig, Start, config_of, virtual_server
+from daemon_rig import Announced, Rig, Start, config_of, virtual_server
 from until import until
 
-from keepalive_py.announcer.drains import Drains
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.control_backend import ControlBackend
 from keepalive_py.daemon.overrides import store as overrides
@@ -213,24 +211,10 @@ async def test_nothing_to_take_back(start: Start) -> None:
         await lift(rig, A)
 
 
-class Announced:
-    """An announcer that has one address, with its real drains."""
-
-    def __init__(self, directory: Path) -> None:
-        self.drains = Drains(str(directory))
-        self.woken = 0
-        self.status = {"vips": {"192.0.2.1": {"state": "announced"}}}
-
-    def wake(self) -> None:
-        self.woken += 1
-
-
 @pytest.fixture
-async def announced(start: Start, tmp_path: Path) -> AsyncIterator[tuple[Rig, Announced]]:
-    rig, work = await start(TWO), Announced(tmp_path / "announcer")
-    rig.announcer.task = work  # type: ignore[assignment]
-    yield rig, work
-    rig.announcer.task = None
+async def announced(start: Start) -> tuple[Rig, Announced]:
+    rig = await start(TWO)
+    return rig, Announced(rig, "192.0.2.1")
 
 
 async def test_an_address_and_the_node_are_drained_by_the_announcer(announced: tuple[Rig, Announced]) -> None:

@@ -1,0 +1,9 @@
+"""Does this node take traffic?
+
+| module | content |
+|---|---|
+| `component` | `Node`: the drains, the addresses that cannot be forwarded, and who has to follow them |
+| `drains` | the store of what operators drained |
+| `addresses` | the interface of the features that lead clients to this node: the announcer and VRRP |
+| `departure` | whether the other nodes can do without this one |
+"""

@@ -1,0 +1,37 @@
+"""Decide whether the other nodes can do without this one. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.node.addresses import AddressState, HeldAddress
+
+__all__ = ["Peer", "departure_obstacle"]
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """Another node, with the addresses that it serves and those that it can take over."""
+
+    name: str
+    serving: frozenset[str] = frozenset()
+    standby: frozenset[str] = frozenset()
+
+
+def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
+    """Return why this node must stay, or "". Each address that it serves needs `minimum` other nodes."""
+    for held in addresses:
+        if held.state is not AddressState.SERVING:
+            continue
+        address = str(held.address)
+        others = [
+            peer.name
+            for peer in peers
+            if address in peer.serving or (held.is_exclusive and address in peer.standby)
+        ]
+        if len(others) < minimum:
+            verb = "can be taken over" if held.is_exclusive else "is announced"
+            by = f"only by {', '.join(others)}" if others else "by no other node"
+            return f"{address} {verb} {by}, but {minimum} must remain"
+    return ""

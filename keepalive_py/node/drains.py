@@ -1,0 +1,159 @@
+"""Drains of virtual addresses: who ordered them, why, and until when.
+
+They are saved, so that a drained node is still drained after a reboot: in the daemon's state directory, or
+without one in that of the announcer. Drains that are found in the other place, or in the file that VRRP had
+for itself, are moved there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.net import Address
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["ALL", "Drain", "Drains"]
+
+FILE: Final = "drains.json"
+VRRP_FILE: Final = "vrrp-drain.json"
+ALL: Final = "all"  # stands for every address of the node
+# Marks the file in a daemon's own directory, which may be the default of another daemon's announcer.
+PRIVATE: Final = "private"
+INTERVAL: Final = 0.25  # s between looks at the time of day, which may jump
+
+
+@dataclass(frozen=True, slots=True)
+class Drain:
+    """Times are Unix time; `expires_at` 0 is never."""
+
+    by: str = ""
+    reason: str = ""
+    created_at: float = 0.0
+    expires_at: float = 0.0
+
+    def is_active(self, at: float) -> bool:
+        return not self.expires_at or at < self.expires_at
+
+    def __str__(self) -> str:
+        return f"drained by {self.by or 'an operator'}" + (f": {self.reason}" if self.reason else "")
+
+
+class Drains:
+    """The drains of this node by address, or `all`. `on_change` is called when one begins or ends."""
+
+    def __init__(self, state: StateDirectory, on_change: Callable[[], None] = lambda: None) -> None:
+        self.current: dict[str, Drain] = {}
+        self.directory = state
+        self.has_failed = False  # to save the last change
+        self._state = state
+        self._on_change = on_change
+        self._is_dirty = False
+        self._read: set[str] = set()  # directories
+        self._superseded: list[tuple[StateDirectory, str]] = []  # files to remove after the next saving
+        self._lock = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+
+    def of(self, address: Address | None, at: float) -> Drain | None:
+        """Return the drain of an address, or that of the whole node."""
+        drains = (self.current.get(name) for name in (str(address), ALL))
+        return next((drain for drain in drains if drain is not None and drain.is_active(at)), None)
+
+    def active(self, at: float) -> dict[str, Drain]:
+        return {name: drain for name, drain in self.current.items() if drain.is_active(at)}
+
+    def change(self, name: str, drain: Drain | None) -> None:
+        """Set or delete (None) the drain of an address or of ALL. It is saved soon, or by `save`."""
+        others = {other: kept for other, kept in self.current.items() if other != name}
+        self._use(others if drain is None else {**others, name: drain})
+
+    async def load(self, announcer_directory: str = "") -> None:
+        """Add the saved drains of the directories that were not read yet."""
+        announcer = StateDirectory(announcer_directory)
+        async with self._lock:
+            if not self._state and announcer and announcer.path != self.directory.path:
+                if self.current:
+                    self._superseded.append((self.directory, FILE))
+                    self._use(self.current)
+                self.directory = announcer
+            for directory in (self._state, announcer):
+                if directory and directory.path not in self._read:
+                    self._read.add(directory.path)
+                    if found := await asyncio.to_thread(self._read_files, directory):
+                        self._use({**found, **self.current})
+        await self.save()
+
+    def _read_files(self, directory: StateDirectory) -> dict[str, Drain]:
+        content = directory.read_json(FILE)
+        if content.get(PRIVATE) and directory.path != self.directory.path:
+            return {}
+        found = parse_drains(content)
+        if found:
+            self._superseded.append((directory, FILE))
+        if directory is self._state and (of_vrrp := directory.read_json(VRRP_FILE)):
+            self._superseded.append((directory, VRRP_FILE))
+            found = {**parse_drains({ALL: of_vrrp}), **found}
+        return found
+
+    async def save(self) -> bool:
+        """Write what has changed, and return whether the drains survive a restart."""
+        async with self._lock:
+            if self.directory and (self._is_dirty or self.has_failed):
+                self._is_dirty = False
+                self.has_failed = not await asyncio.to_thread(self._write_file, self.current)
+        return bool(self.directory) and not self.has_failed
+
+    def _write_file(self, drains: Mapping[str, Drain]) -> bool:
+        content = {name: asdict(drain) for name, drain in drains.items()}
+        if not self.directory.write_json(FILE, {**content, PRIVATE: bool(self._state)}):
+            return False
+        while self._superseded:
+            directory, name = self._superseded.pop()
+            if (directory.path, name) != (self.directory.path, FILE):
+                directory.remove(name)
+        return True
+
+    async def close(self) -> None:
+        await self.save()
+        if self._task is not None:
+            await cancel_and_wait([self._task])
+
+    def _use(self, drains: dict[str, Drain]) -> None:
+        self.current, self._is_dirty = drains, True
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._maintain(), name="drains")
+        self._on_change()
+
+    async def _maintain(self) -> None:
+        """Save changes and end drains in time, until neither is left to do."""
+        while True:
+            if (active := self.active(time.time())) != self.current:
+                self._use(active)
+            await self.save()
+            is_unsaved = self.has_failed or (self._is_dirty and self.directory)
+            if not is_unsaved and not any(drain.expires_at for drain in self.current.values()):
+                return
+            await asyncio.sleep(INTERVAL)
+
+
+def parse_drains(content: Mapping[str, Any]) -> dict[str, Drain]:
+    return {name: drain for name, value in content.items() if (drain := parse_drain(value)) is not None}
+
+
+def parse_drain(value: Any) -> Drain | None:
+    """Return a saved drain, or None if the value is not one."""
+    if not isinstance(value, dict):
+        return None
+    try:
+        return Drain(
+            str(value.get("by", "")),
+            str(value.get("reason", "")),
+            float(value.get("created_at") or value.get("since", 0)),
+            float(value.get("expires_at") or value.get("until", 0)),
+        )
+    except (TypeError, ValueError, OverflowError):
+        return None

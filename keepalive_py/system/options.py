@@ -1,0 +1,63 @@
+"""The options of the command line."""
+
+from __future__ import annotations
+
+from keepalive_py.dataclasses import dataclass
+
+DEFAULT_CONFIG = "/etc/keepalived/keepalived.conf"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """keepalived(8)'s options and our own. Times are in seconds."""
+
+    # configuration
+    config_file: str = DEFAULT_CONFIG
+    extra_file: str | None = None  # ours: a side file with our own keywords
+    template: str | None = None  # ours: made from this, with `values`, in place of config_file
+    values: str | None = None
+    config_id: str | None = None  # None: the node name
+    all_config: bool = False  # a missing include is an error
+    watch: bool = False  # ours: reload by itself when the files change
+    strict: bool = False  # ours: any error in the configuration refuses it
+    max_removals: float | None = None  # ours: percent; a reload that removes more must be confirmed
+    rollback: bool = False  # ours: undo a reload if the kernel refuses a step
+    last_good: bool = False  # ours: start with the last good configuration if this one is not
+    config_history: int = 10  # ours: number of saved configurations
+    # mode
+    role: str = "balancer"  # ours: balancer or realserver
+    config_test: bool = False
+    config_test_log: str | None = None  # None: stderr
+    dry_run: bool = False  # ours: print the plan, change nothing
+    serve_checkers: bool = True  # -P: only VRRP
+    run_vrrp: bool = True  # -C: only the health checkers
+    keep_vips: bool = False  # when the daemon stops
+    vrrp_pid_file: str | None = None
+    speak_bfd: bool = True  # -B: no BFD
+    # the process
+    foreground: bool = False
+    pid_file: str | None = None
+    checkers_pid_file: str | None = None
+    umask: int | None = None
+    namespace: str | None = None
+    ignore_sigint: bool = False
+    core_dump: bool = False
+    core_pattern: str | None = None
+    dump_dir: str | None = None  # ours: directory of dumps; None: $TMPDIR or /tmp
+    state_directory: str | None = None  # ours: directory of saved state; None: $STATE_DIRECTORY, or none
+    control: str | None = None  # ours: the control socket's path, "none" for none; None: the usual one
+    control_group: str | None = None  # ours: a group whose members may read from that socket
+    probe_engine: str = "auto"  # ours: auto, io_uring, epoll
+    # IPVS table
+    dataplane: str = "auto"  # ours: auto, ipvs, memory, dpvs
+    keep_table: bool = False  # -I
+    reconcile_interval: float = 60.0  # ours: seconds between readings of the table; 0: never
+    # logging
+    log_console: bool = False
+    log_detail: int = 0
+    log_facility: str = "daemon"
+    log_file: str | None = None
+    log_syslog: bool = True
+    log_format: str = "text"  # ours: text or json
+    log_ident: str = "Keepalived_healthcheckers"
+    dump_config: bool = False
