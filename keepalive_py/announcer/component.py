@@ -12,7 +12,6 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Final
 
 from keepalive_py.announcer.drains import ConnectionMonitor
@@ -20,6 +19,7 @@ from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing_monitor import RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
+from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.announcer.uplink_monitor import UplinkMonitor
 from keepalive_py.announcer.vip_addresses import DriftHandler, VipAddresses
 from keepalive_py.announcer.vip_states import VipStates
@@ -36,11 +36,9 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
-from keepalive_py.system import log
-from keepalive_py.system.atomic_write import write_json
+from keepalive_py.system import log, stored_files
 from keepalive_py.system.tasks import cancel_and_wait
 
-STATUS_FILE: Final = "status.json"
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
 MIN_EVALUATION_INTERVAL: Final = 0.01
 # A change of these needs new interfaces, files or connections.
@@ -292,6 +290,7 @@ class AnnouncerTask:
         }
         if self.status != self._written_status:
             with self.reporter.report_errors("write the status"):
-                path = Path(self.block.state_directory) / STATUS_FILE
-                write_json(path, {**self.status, "written_at": time.time()})
+                stored_files.save(
+                    self.block.state_directory, STATUS_FILE, {**self.status, "written_at": time.time()}
+                )
                 self._written_status = self.status

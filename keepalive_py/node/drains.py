@@ -8,6 +8,7 @@ for itself, are moved there.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -15,12 +16,18 @@ from typing import Any, Final
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.net import Address
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["ALL", "Drain", "Drains"]
 
-FILE: Final = "drains.json"
-VRRP_FILE: Final = "vrrp-drain.json"
+
+def _rename_times(content: Json) -> Json:
+    return {name: renamed(drain, since="created_at", until="expires_at") for name, drain in content.items()}
+
+
+FILE: Final = Format("drains.json", 2, {1: _rename_times})
+VRRP_FILE: Final = Format("vrrp-drain.json", 2)  # one drain, or {}
 ALL: Final = "all"  # stands for every address of the node
 # Marks the file in a daemon's own directory, which may be the default of another daemon's announcer.
 PRIVATE: Final = "private"
@@ -54,7 +61,7 @@ class Drains:
         self._on_change = on_change
         self._is_dirty = False
         self._read: set[str] = set()  # directories
-        self._superseded: list[tuple[StateDirectory, str]] = []  # files to remove after the next saving
+        self._superseded: list[tuple[StateDirectory, Format]] = []  # files to remove after the next saving
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -88,15 +95,16 @@ class Drains:
         await self.save()
 
     def _read_files(self, directory: StateDirectory) -> dict[str, Drain]:
-        content = directory.read_json(FILE)
-        if content.get(PRIVATE) and directory.path != self.directory.path:
-            return {}
-        found = parse_drains(content)
+        def parse(content: Json) -> list[tuple[str, Drain]]:
+            is_foreign = content.pop(PRIVATE, False) and directory.path != self.directory.path
+            return [] if is_foreign else parse_each(content.items(), _parse_entry)
+
+        found = dict(directory.load(FILE, parse) or ())
         if found:
             self._superseded.append((directory, FILE))
-        if directory is self._state and (of_vrrp := directory.read_json(VRRP_FILE)):
+        if directory is self._state and (of_vrrp := directory.load(VRRP_FILE, _parse_drain)):
             self._superseded.append((directory, VRRP_FILE))
-            found = {**parse_drains({ALL: of_vrrp}), **found}
+            found = {ALL: of_vrrp, **found}
         return found
 
     async def save(self) -> bool:
@@ -109,12 +117,12 @@ class Drains:
 
     def _write_file(self, drains: Mapping[str, Drain]) -> bool:
         content = {name: asdict(drain) for name, drain in drains.items()}
-        if not self.directory.write_json(FILE, {**content, PRIVATE: bool(self._state)}):
+        if not self.directory.save(FILE, {**content, PRIVATE: bool(self._state)}):
             return False
         while self._superseded:
-            directory, name = self._superseded.pop()
-            if (directory.path, name) != (self.directory.path, FILE):
-                directory.remove(name)
+            directory, file = self._superseded.pop()
+            if (directory.path, file) != (self.directory.path, FILE):
+                directory.remove(file.name)
         return True
 
     async def close(self) -> None:
@@ -140,20 +148,14 @@ class Drains:
             await asyncio.sleep(INTERVAL)
 
 
-def parse_drains(content: Mapping[str, Any]) -> dict[str, Drain]:
-    return {name: drain for name, value in content.items() if (drain := parse_drain(value)) is not None}
+def _parse_entry(entry: tuple[str, Any]) -> tuple[str, Drain]:
+    return entry[0], _parse_drain(typed(entry[1], dict)) or Drain()
 
 
-def parse_drain(value: Any) -> Drain | None:
-    """Return a saved drain, or None if the value is not one."""
-    if not isinstance(value, dict):
+def _parse_drain(value: Json) -> Drain | None:
+    if not value:
         return None
-    try:
-        return Drain(
-            str(value.get("by", "")),
-            str(value.get("reason", "")),
-            float(value.get("created_at") or value.get("since", 0)),
-            float(value.get("expires_at") or value.get("until", 0)),
-        )
-    except (TypeError, ValueError, OverflowError):
-        return None
+    times = [float(value.get(name, 0)) for name in ("created_at", "expires_at")]
+    if not all(map(math.isfinite, times)):
+        raise ValueError("a time is no number")
+    return Drain(str(value.get("by", "")), str(value.get("reason", "")), times[0], times[1])

@@ -22,9 +22,9 @@ from keepalive_py.sources.files import content_of
 from keepalive_py.system import log, stored_files
 from keepalive_py.system.atomic_write import others_can_write, write_atomic
 from keepalive_py.system.log import LogOnce
+from keepalive_py.system.options import Options
 from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.stored_files import make_directory, set_aside
-from keepalive_py.system.options import Options
 
 __all__ = ["StateDirectory", "state_directory"]
 

@@ -42,6 +42,7 @@ MODULE: Final = "keepalive_py.vrrp.process"
 STATUS_INTERVAL: Final = 1.0  # s
 STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
+REFUSAL_TIME: Final = 30.0  # s for which a refused advert is a problem
 STOP_TIMEOUT: Final = 4.0  # s
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 
@@ -179,10 +180,12 @@ class VrrpComponent(Component):
             if faults:
                 remedy = "mend the cause; the instance returns by itself"
                 yield Problem("vrrp_fault", "cannot become master", where, "; ".join(faults.values()), remedy)
-            if refused := status.get("refused_advert"):
+            refused = status.get("refused_advert")
+            if refused and time.time() - refused["at"] < REFUSAL_TIME:
                 what = "refuses adverts, so there may be two masters"
                 remedy = "give the instance the same settings on all nodes"
-                yield Problem("vrrp_advert_refused", what, where, str(refused), remedy)
+                evidence = f"from {refused['address']}: {refused['reason']}"
+                yield Problem("vrrp_advert_refused", what, where, evidence, remedy)
 
     def _addresses_by_instance(self) -> dict[str, list[Address]]:
         return {

@@ -1,4 +1,4 @@
-"""The files that signals ask for, with keepalived's names: scripts and exporters read them. Pure."""
+"""The files that signals ask for, with keepalived's names: scripts and exporters read them."""
 
 from __future__ import annotations
 

@@ -16,14 +16,14 @@ MAP = PACKAGE.parent / "docs" / "architecture.md"
 
 LAYERS = {
     "pure": {
-        "__init__", "dataclasses", "errors", "net", "printable", "problem",
+        "__init__", "dataclasses", "errors", "net", "printable", "problem", "aliases",
         "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
     },
     "host": {"system", "sources", "kernel", "component"},
     "services": {
         "checkers", "probing", "bfd", "track_file", "notify", "sessions", "dataplane", "control", "node",
     },
-    "features": {"announcer", "vrrp", "cluster", "client_address"},
+    "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis"},
     "daemon": {"daemon"},
     "programs": {"cli", "testing", "lab", "pytest_plugin", "__main__"},
 }  # fmt: skip

@@ -7,10 +7,9 @@ import argparse
 import os
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-from keepalive_py.announcer.component import STATUS_FILE
+from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
 from keepalive_py.dataplane.table_managers import find_managers
@@ -18,7 +17,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Position
 from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.system.atomic_write import read_json
+from keepalive_py.system import stored_files
 
 
 def directory_argument(parser: argparse.ArgumentParser) -> None:
@@ -70,7 +69,13 @@ def withdraw(args: argparse.Namespace) -> int:
 
 
 def status(args: argparse.Namespace) -> int:
-    state = read_json(Path(args.state_directory) / STATUS_FILE)
+    state = stored_files.load(
+        args.state_directory,
+        STATUS_FILE,
+        dict,
+        warn=lambda text: print(text, file=sys.stderr),
+        read_only=True,
+    )
     if not state:
         raise KeepaliveError(f"{args.state_directory} has no status of an announcer")
     if args.json:

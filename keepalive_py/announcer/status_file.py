@@ -1,0 +1,17 @@
+"""The last status of the announcer, for commands that work without the daemon."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from keepalive_py.system.stored import Format, Json, renamed
+
+
+def _rename_fields(status: Json) -> Json:
+    for vip in status.get("vips", {}).values():
+        if vip["state"] == "held":
+            vip["state"] = "not_announced"
+    return dict(renamed(status, written="written_at", disagreements="export_mismatches"))
+
+
+STATUS_FILE: Final = Format("status.json", 2, {1: _rename_fields})
