@@ -16,6 +16,8 @@ from typing import Any, Final
 
 import jinja2
 
+from keepalive_py.aliases.names import KEYWORDS
+from keepalive_py.aliases.python import add_members
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE, session_replication_of
@@ -27,6 +29,8 @@ from keepalive_py.plan.desired import local_addresses
 
 TEMPLATES: Final = Path(__file__).parent / "templates"
 HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
+
+add_members(BgpAnnouncer, KEYWORDS["bgp_announcer"])
 
 
 @dataclass(frozen=True, slots=True)

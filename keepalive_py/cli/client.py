@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.reply import decode_reply
 from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
@@ -69,7 +70,9 @@ class Client:
         except (OSError, http.client.HTTPException) as error:
             raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
         if response.headers.get_content_type() == "application/json":
-            return decode_reply(data)
+            reply = decode_reply(data)
+            aliases.shape_of(resource).add_present(reply)
+            return reply
         return data.decode("utf-8", "replace")
 
     def open(

@@ -16,6 +16,7 @@ from typing import Any
 from keepalive_py import __version__
 from keepalive_py.cli.client import VARIABLE, NotAnswered, control_argument
 from keepalive_py.cli.commands import Command
+from keepalive_py.cli.former_names import add_former_names
 from keepalive_py.cli.output import safe_output
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.paths import control_name
@@ -121,6 +122,7 @@ def run(words: Sequence[str]) -> int:
     if not words:
         parser.print_help(sys.stderr)
         return 2
+    add_former_names(parser)
     arguments = parser.parse_args(words)
     return int(arguments.run(arguments))
 
@@ -168,6 +170,8 @@ class Parser(argparse.ArgumentParser):
         known = [str(choice) for choice in action.choices or ()]
         if action.choices is None or value in action.choices:
             return
+        if isinstance(action, argparse._SubParsersAction):  # suggest only what the help shows
+            known = [shown.dest for shown in action._choices_actions] or known
         close = nearest(str(value), known)
         hint = f"did you mean `{close}`?" if close else f"it may be {', '.join(known)}"
         raise argparse.ArgumentError(action, f"`{value}` is not known: {hint}")

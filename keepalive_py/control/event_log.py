@@ -14,10 +14,12 @@ import asyncio
 import json
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import chain, islice
 from typing import Any, Final
 
+from keepalive_py.aliases import fields as aliases
+from keepalive_py.aliases.names import FORMER_KINDS
 from keepalive_py.health.events import CheckReported, Event, ServerEvent
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields, kind
@@ -64,8 +66,18 @@ class Entry:
     def json(self) -> bytes:
         """`fields` as JSON, encoded once for all readers."""
         if not self._json:
-            self._json = json.dumps(self.fields, ensure_ascii=False).encode("utf-8", "replace")
+            self._json = json.dumps(aliases.EVENT.with_former(self.fields), ensure_ascii=False).encode(
+                "utf-8", "replace"
+            )
         return self._json
+
+    def selected(self, kinds: Collection[str]) -> Entry | None:
+        """Return the entry if it has one of these kinds, or none is given. A reader that asks by the former
+        name of a kind gets it under that name."""
+        if not kinds or self.kind in kinds:
+            return self
+        former = FORMER_KINDS.get(self.kind)
+        return Entry(self.number, self.at, {**self.fields, "kind": former}) if former in kinds else None
 
 
 def render(event: Event) -> Json:

@@ -13,7 +13,10 @@ Format: https://prometheus.io/docs/instrumenting/exposition_formats/, version 0.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 from typing import Any, Final
+
+from keepalive_py.aliases.metrics import CHECK_LABELS, with_former_families
 
 Json = Mapping[str, Any]
 
@@ -151,8 +154,9 @@ class Exposition:
         for name, rows in self.rows.items():
             if rows:
                 kind, doc = FAMILIES[name]
-                head = f"# HELP {full_name(name)} {doc}\n# TYPE {full_name(name)} {kind}\n"
-                yield (head + "".join(rows)).encode("utf-8", "replace")
+                for family, text, lines in with_former_families(full_name(name), doc, rows):
+                    head = f"# HELP {family} {text}\n# TYPE {family} {kind}\n"
+                    yield (head + "".join(lines)).encode("utf-8", "replace")
                 rows.clear()
 
 
@@ -337,10 +341,16 @@ def server_metrics(out: Exposition, server: Json, labels: str) -> None:
             out.add(f"server_{name}", server["counters"][name], labels)
         counter_metrics(out, "server", server["counters"], labels)
     for index, check in enumerate(server["checks"]):
-        mine = f'{labels},check="{check["kind"]}",index="{index}"'
+        mine = f"{labels},{check_labels(check['kind'], index)}"
         out.add("check_up", check["up"], mine)
         if check["duration_seconds"] is not None:
             out.add("check_last_duration_seconds", check["duration_seconds"], mine)
+
+
+@cache
+def check_labels(kind: str, index: int) -> str:
+    values = {"check": kind, "index": index}
+    return labelled(**values, **{former: values[present] for former, present in CHECK_LABELS.items()})
 
 
 def counter_metrics(out: Exposition, what: str, counters: Json | None, labels: str) -> None:

@@ -19,6 +19,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Protocol
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.printable import printable
 from keepalive_py.system.atomic_write import open_for_writing
@@ -42,7 +43,7 @@ class LogLine:
 
     def as_json(self) -> str:
         when = datetime.fromtimestamp(self.time, UTC).isoformat(timespec="microseconds")
-        line = {"time": when, "level": self.level, "message": self.text, **self.fields}
+        line = {"time": when, "level": self.level, "message": self.text, **aliases.log_fields(self.fields)}
         return json.dumps(line, default=str, ensure_ascii=False)
 
     def body(self, form: str) -> str:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from keepalive_py.aliases.names import OPTIONS_FIELDS
+from keepalive_py.aliases.python import with_former_fields
 from keepalive_py.dataclasses import dataclass
 
 DEFAULT_CONFIG = "/etc/keepalived/keepalived.conf"
 
 
+@with_former_fields(OPTIONS_FIELDS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
     """keepalived(8)'s options and our own. Times are in seconds."""

@@ -9,6 +9,7 @@
 | `network` | links and addresses in memory |
 | `in_process` | the daemon's runtime without a process of its own |
 | `events` | events as a test asks for them and a failure shows them |
+| `former_names` | the names of earlier releases |
 
 The fixtures are in `keepalive_py.pytest_plugin`. The handbook page is docs/testing.md.
 
@@ -28,6 +29,7 @@ from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.daemon import Daemon, run_daemon
 from keepalive_py.testing.dialogues import Answer
 from keepalive_py.testing.events import RecordedEvent
+from keepalive_py.testing.former_names import add_former_names
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.servers import DatagramServer, Server, self_signed
 
@@ -48,3 +50,5 @@ __all__ = [
     "run_daemon",
     "self_signed",
 ]
+
+add_former_names(globals())

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from keepalive_py import dataclasses
+from keepalive_py.aliases.names import VIP_STATES
+from keepalive_py.aliases.python import word
 from keepalive_py.announcer.component import Announcer
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
@@ -172,7 +174,7 @@ class Daemon(Expectations):
         return {
             str(address): next(
                 (states[link] for link in self.network.links_with(address) if link in states),
-                "not_announced",
+                word("not_announced", VIP_STATES),
             )
             for address in task.vips.policies
         }

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from keepalive_py.aliases.names import EVENT_KINDS
+from keepalive_py.aliases.python import word
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.events import CheckEvent, Event, ServerEvent
 from keepalive_py.health.messages import event_messages
@@ -38,7 +40,7 @@ def recorded_event(event: Event, start_time: float) -> RecordedEvent:
     vs = event.vs
     return RecordedEvent(
         round(event.at - start_time, 6),
-        kind(type(event).__name__),
+        word(kind(type(event).__name__), EVENT_KINDS),
         event.reason.value,
         str(vs.endpoint) if vs.endpoint is not None and vs.group is None else vs_name(vs),
         str(event.rs.endpoint) if isinstance(event, ServerEvent) else "",

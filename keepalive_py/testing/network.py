@@ -73,6 +73,10 @@ class MemoryNetwork(Rtnetlink):
         known = self._links.get(link)
         return {address for address, index in self.held if known is not None and index == known.ifindex}
 
+    def neighbours(self) -> list[Neighbour]:
+        """Return what `set_neighbour` has set."""
+        return list(self._neighbours.values())
+
     def listener(self) -> MemoryListener:
         self._listeners.append(MemoryListener())
         return self._listeners[-1]

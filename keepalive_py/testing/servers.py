@@ -25,6 +25,8 @@ import weakref
 from pathlib import Path
 from typing import Any, Final
 
+from keepalive_py.aliases.names import BEHAVIOURS
+from keepalive_py.aliases.python import word
 from keepalive_py.testing.dialogues import DIALOGUES, Answer
 
 __all__ = ["RUNNING_SERVERS", "Answer", "DatagramServer", "Server", "self_signed"]
@@ -110,6 +112,7 @@ class Server:
     async def set_behaviour(self, behaviour: str, delay: float = 0.0) -> None:
         """Change the behaviour. Open connections stay open, except on `refuse`. Raises ValueError for one
         that this kind of server does not have."""
+        behaviour = word(behaviour, BEHAVIOURS)
         self._check_behaviour(behaviour)
         old, self.behaviour, self.delay = self.behaviour, behaviour, delay
         if behaviour in NOT_LISTENING or old in NOT_LISTENING:

@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections.abc import Mapping, Sequence
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.sessions import kernel
@@ -47,7 +48,7 @@ def run(args: argparse.Namespace) -> int:
     usage = run_in(args.namespace, lambda: address_usage(kernel.read()))
     errors = parse_conntrack_failures(run_in(args.namespace, kernel.conntrack_statistics))
     if args.json:
-        print_json(as_json(usage, errors))
+        print_json(aliases.LOCAL_ADDRESSES.with_former(as_json(usage, errors)))
     else:
         print(as_text(usage, errors))
     full = [row for row in usage if row.ports_used_ratio * 100 >= args.warn]

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.commands import MIN_WATCH_INTERVAL, Command, namespace_argument, watch_argument
 from keepalive_py.cli.output import clear_screen
 from keepalive_py.net import Protocol
@@ -128,13 +129,22 @@ def filter_of(args: argparse.Namespace) -> Filter:
     )
 
 
+def _with_former_names(session: Session) -> str:
+    """Repeat fields in the text: to decode and encode a million sessions would take seconds."""
+    text = as_json(session)
+    for former, present in aliases.SESSION.names.items():
+        value = text.partition(f'"{present}": ')[2].partition(",")[0]
+        text = f'{text[:-1]}, "{former}": {value}}}'
+    return text
+
+
 def _show_json(args: argparse.Namespace, sessions: Iterator[Session]) -> None:
     """Print one row a line; with --watch all on one line, so that each line is a document."""
     if args.top:
         counted = count(sessions, args.top)[: args.limit]
         rows: Iterable[str] = (json.dumps({args.top: what, "sessions": many}) for what, many in counted)
     else:
-        rows = map(as_json, _in_order(args, sessions)[: args.limit])
+        rows = map(_with_former_names, _in_order(args, sessions)[: args.limit])
     separator = ", " if args.watch else ",\n"
     sys.stdout.write("[")
     for index, batch in enumerate(_batches(rows)):

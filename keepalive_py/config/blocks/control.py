@@ -21,8 +21,11 @@ from __future__ import annotations
 
 from urllib.parse import urlsplit
 
+from keepalive_py.aliases import names as aliases
+from keepalive_py.config.event_kinds import EVENT_KINDS
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import Integer, Seconds, Text, Word, only_word
 from keepalive_py.config.secret import Secret
@@ -165,6 +168,11 @@ class Webhook:
         draft.values["name"] = draft.head
         if not draft.values.get("url"):
             draft.refuse("no-url", f"webhook {draft.head} has no url: it is left out")
+        for kind in draft.values.get("events", ()):
+            if aliases.EVENT_KINDS.get(kind, kind) not in EVENT_KINDS:
+                close = nearest(kind, EVENT_KINDS)
+                hint = f"did you mean `{close}`?" if close else f"the kinds are {', '.join(EVENT_KINDS)}"
+                draft.warn("unknown-event", f"no event has the kind `{kind}`", hint, field="events")
         for header in draft.values.get("headers", ()):
             name, colon, _ = header.text.partition(":")
             if not colon or not name.strip() or any(letter in header.text for letter in "\r\n"):

@@ -25,7 +25,7 @@ from keepalive_py.config.schema.declarations import (
     run_hook,
 )
 from keepalive_py.config.schema.registry import Grammar, Language
-from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.config.schema.value_types import Block, Ignored, Lines
 
 __all__ = ["Parser"]
 
@@ -80,6 +80,10 @@ class Parser:
                 self._block(line, keyword, grammar.inner(keyword), draft)
             elif isinstance(keyword.kind, Lines):
                 self._value_block(line, keyword, keyword.kind, draft)
+            elif isinstance(keyword.kind, Ignored):
+                self.remarks.keyword(line, keyword, draft)
+                if (following := lines.peek()) is not None and following.keyword == "{":
+                    lines.skip_block(draft)
             else:
                 self._value(line, keyword, draft)
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
+from keepalive_py.aliases.names import IGNORED_KEYWORDS, KEYWORDS
 from keepalive_py.config.schema.declarations import Keyword, keywords_of
-from keepalive_py.config.schema.value_types import Block
+from keepalive_py.config.schema.value_types import Block, Ignored
 
 __all__ = ["Grammar", "Language"]
 
@@ -35,11 +36,16 @@ class Grammar:
         }
 
     def find(self, word: str) -> Keyword | None:
-        """Return the keyword with this name or alias."""
+        """Return the keyword with this name, alias or former name."""
         keyword = self._known.get(word)
         if keyword is None and word in self._more:
             keyword = self._known[word] = self._more[word]()
-        return keyword
+        return keyword or self._find_former(word)
+
+    def _find_former(self, word: str) -> Keyword | None:
+        if reason := IGNORED_KEYWORDS.get(self.title, {}).get(word):
+            return Keyword(word, Ignored(), since="ours", no_effect_reason=reason)
+        return self._known.get(KEYWORDS.get(self.title, {}).get(word, ""))
 
     def inner(self, keyword: Keyword) -> Grammar:
         """Return the grammar of the block that a keyword opens."""

@@ -597,3 +597,9 @@ class Lines(Kind):
     head: Kind | None = None
     keyed: bool = False
     name: str = "block of lines"
+
+
+class Ignored(Kind):
+    """A line, and the block that it may open, whose content is not read."""
+
+    name = "anything"

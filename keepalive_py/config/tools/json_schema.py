@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py import dataclasses
+from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
@@ -51,6 +52,8 @@ def _object(grammar: Grammar, blocks: dict[str, Json]) -> Json:
     properties: Json = {HEAD: {"type": "string", "description": "The words behind the keyword."}}
     for keyword in {each.name: each for each in grammar.keywords.values()}.values():
         properties[keyword.name] = _property(keyword, grammar, blocks)
+    for former, present in KEYWORDS.get(grammar.title, {}).items():
+        properties[former] = {**properties[present], "deprecated": True}
     return {"type": "object", "additionalProperties": False, "properties": properties}
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from keepalive_py import dataclasses
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.caller import NOBODY, Caller
 from keepalive_py.control.http.connection_limits import (
@@ -130,14 +131,14 @@ class Api(HttpApplication):
         """Call the handler, or return a shared response. Changes make shared responses invalid."""
         if not resource.is_shared:
             try:
-                return await resource.handler(call)
+                return aliased(resource, await resource.handler(call))
             finally:
                 if resource.method != "GET":
                     self.host.response_cache.clear()
         impersonal = dataclasses.replace(call, caller=NOBODY, header={})
 
         async def compute() -> RawResponse:
-            response = await resource.handler(impersonal)
+            response = aliased(resource, await resource.handler(impersonal))
             if isinstance(response, Stream):
                 raise TypeError(f"{resource.path} cannot share a stream: declare it `instant`")
             return response if isinstance(response, RawResponse) else RawResponse(encode_json(response))
@@ -161,6 +162,12 @@ class Api(HttpApplication):
             if request.transport is not None:
                 request.transport.abort()
         return response
+
+
+def aliased(resource: Resource, response: Response) -> Response:
+    """Add the former names of fields. An encoded response has them already."""
+    both: Response = aliases.shape_of(resource.path).with_former(response)
+    return both
 
 
 async def write_response(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from typing import Final
 
 from keepalive_py.control.event_log import MAX_ENTRIES, Entry, EventLog
@@ -37,7 +37,7 @@ LIMIT: Final = Field(
 async def events(call: Call) -> Response:
     log, kind = call.host.event_log, call.query["kind"]
     if not call.query["follow"]:
-        latest = [entry for entry in log.ring if not kind or entry.kind == kind][-call.query["limit"] :]
+        latest = select(log.ring, kind)[-call.query["limit"] :]
         boot = log.boot.encode()
         rows = [
             b'{"id":"%s-%d",%s' % (boot, entry.number, entry.json[1:])
@@ -50,6 +50,11 @@ async def events(call: Call) -> Response:
     last = call.header.get("last-event-id")
     start = log.number_of(last) if last else 0 if call.query["oldest"] else log.number
     return Stream(stream(log, start, kind), EVENT_STREAM)
+
+
+def select(entries: Iterable[Entry], kind: str) -> list[Entry]:
+    kinds = (kind,) if kind else ()
+    return [selected for entry in entries if (selected := entry.selected(kinds))]
 
 
 async def stream(log: EventLog, number: int, kind: str) -> AsyncGenerator[bytes, None]:
@@ -65,7 +70,7 @@ async def stream(log: EventLog, number: int, kind: str) -> AsyncGenerator[bytes,
             if entries:
                 number = entries[-1].number
             async for batch in batches(entries):
-                selected = [entry for entry in batch if not kind or entry.kind == kind]
+                selected = select(batch, kind)
                 messages = [message(log.id_of(one.number), one.kind, one.json) for one in selected]
                 yield b"".join(messages) or b": \n\n"
             try:

@@ -12,6 +12,7 @@ import os
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.snapshot import (
@@ -55,14 +56,20 @@ class DumpFiles:
 
     async def statistics(self) -> None:
         log.info(f"Printing statistics for process({os.getpid()}) on signal")
-        await self._write(self.paths.statistics, lambda: statistics_text(numbers(self.context)))
+        await self._write(
+            self.paths.statistics,
+            lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context))),
+        )
         if self._vrrp:
             text = vrrp_dump.statistics_text(self._vrrp["instances"])
             await self._write(self.paths.vrrp_statistics, lambda: text)
 
     async def as_json(self) -> None:
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
-        await self._write(self.paths.check_json, lambda: json.dumps(snapshot(self.context), indent=2) + "\n")
+        await self._write(
+            self.paths.check_json,
+            lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(self.context)), indent=2) + "\n",
+        )
         if self._vrrp:
             instances = vrrp_dump.as_json(self.context.config, self._vrrp["instances"])
             await self._write(self.paths.vrrp_json, lambda: json.dumps(instances, indent=2) + "\n")

@@ -93,7 +93,7 @@ def test_a_socket_that_is_not_named(capsys: pytest.CaptureFixture[str]) -> None:
         ("status --quite-another", "status: error: unrecognized arguments: --quite-another"),
         ("status more", "status: error: unrecognized arguments: more"),
         ("sessions --sort servic", "argument --sort: `servic` is not known: did you mean `service`?"),
-        ("check now 10.0.0.1", "argument COMMAND: `check` is not known: did you mean `checks`?"),
+        ("cheks run 10.0.0.1", "argument COMMAND: `cheks` is not known: did you mean `checks`?"),
         ("checks run --servce x", "checks run: error: `--servce` is not known: did you mean `--service`?"),
     ],
 )

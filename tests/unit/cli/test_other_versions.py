@@ -45,19 +45,20 @@ def control(tmp_path: Path) -> Iterator[str]:
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        ("status", ["keepalive-py 0.1.0 on vm, pid 23101, up ?", "1 of 2 alive", "refused", "for ?"]),
+        ("status", ["keepalive-py 0.1.0 on vm, pid 23101, up ", "1 of 2 alive", "refused"]),
         ("services", ["TCP 192.0.2.1:80", "1 of 2 servers"]),
         ("servers", ["[192.0.2.1]:tcp:80", "refused"]),
         ("checks", ["TCP_CHECK", "refused"]),
         ("version", ["running    0.1.0"]),
     ],
 )
-def test_unknown_fields_are_ignored_and_missing_ones_shown(
+def test_unknown_fields_are_ignored_and_former_names_understood(
     command: str, expected: list[str], control: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert ctl.main(["--control", control, command]) == 0
     printed = capsys.readouterr()
     assert printed.err == ""
+    assert "?" not in printed.out
     for text in expected:
         assert text in printed.out
 

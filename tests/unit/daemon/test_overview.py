@@ -63,5 +63,11 @@ async def test_each_state_of_a_server(mock_daemon: StartDaemon) -> None:
         ("192.0.2.2:80", "up", 7, ""),
         ("192.0.2.3:80", "drained", 0, ""),
     ]
-    assert found["summary"]["servers"] == {"total": 3, "alive": 2, "kept_despite_failure": 0, "suppressed": 0}
+    assert found["summary"]["servers"] == {
+        "total": 3,
+        "alive": 2,
+        "kept_despite_failure": 0,
+        "held": 0,
+        "suppressed": 0,
+    }
     assert found["announcer"] is None

@@ -40,7 +40,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--router-id", type=parse_address, metavar="ADDRESS", help="with --switch: set its router id"
     )
-    parser.add_argument("--template", metavar="FILE", help="use this Jinja2 template")
+    parser.add_argument(
+        "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
+    )
     reading_arguments(parser)
 
 
@@ -55,7 +57,7 @@ def run(args: argparse.Namespace) -> int:
     switch = None
     if args.switch:
         switch = Switch(args.switch, tuple(args.node), tuple(args.mate), args.router_id)
-    write_document(render(loaded.config, block, args.daemon, switch, args.template))
+    write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
     return 0
 
 

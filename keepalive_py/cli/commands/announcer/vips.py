@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
@@ -79,7 +80,7 @@ def status(args: argparse.Namespace) -> int:
     if not state:
         raise KeepaliveError(f"{args.state_directory} has no status of an announcer")
     if args.json:
-        print_json(state)
+        print_json(aliases.ANNOUNCER.with_former(state))
     else:
         print("\n".join(lines(state)))
     return 0

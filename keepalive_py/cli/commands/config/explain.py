@@ -7,6 +7,7 @@ import argparse
 import sys
 from collections.abc import Callable, Iterator
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command, json_argument, no_arguments, print_json
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
@@ -136,7 +137,7 @@ def export(args: argparse.Namespace) -> int:
     print_diagnostics(loaded.diagnostics, sys.stderr)
     if loaded.config is None:
         return 2
-    print_json(as_plain(loaded.config))
+    print_json(aliases.EXPORT.with_former(as_plain(loaded.config)))
     return 0
 
 
@@ -165,8 +166,8 @@ def keyword(args: argparse.Namespace) -> int:
 
 def find_blocks(grammar: Grammar, name: str) -> Iterator[tuple[str, Keyword]]:
     """Return the titles of the blocks that have this keyword, and its declaration in each."""
-    if name in grammar.keywords:
-        yield grammar.title, grammar.keywords[name]
+    if (declaration := grammar.find(name)) is not None:
+        yield grammar.title, declaration
     for inner in {id(block): block for block in grammar.blocks.values()}.values():
         yield from find_blocks(inner, name)
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.cli.output import write_document
@@ -100,7 +101,7 @@ def history(client: Client, args: argparse.Namespace) -> int:
     else:
         generations = [generation.as_json() for generation in open_generations(args.state_directory).all()]
     if args.json:
-        print_json(generations)
+        print_json(aliases.CONFIGURATION.with_former(generations))
     for generation in () if args.json else generations:
         print(history_line(generation))
     return 0
@@ -119,7 +120,7 @@ def open_generations(directory: str) -> Generations:
         os.listdir(directory)
     except OSError as error:
         raise NotAnswered(f"{directory}: {error.strerror}") from None
-    return Generations(StateDirectory(directory, lambda text: print(text, file=sys.stderr)))
+    return Generations(StateDirectory(directory, lambda text: print(text, file=sys.stderr), read_only=True))
 
 
 def show_arguments(parser: argparse.ArgumentParser) -> None:
@@ -137,7 +138,7 @@ def show(client: Client, args: argparse.Namespace) -> int:
         return write_files(generation["texts"], args.to)
     generation["texts"] = redact(generation["texts"])
     if args.json:
-        print_json(generation)
+        print_json(aliases.CONFIGURATION.with_former(generation))
         return 0
     for path, text in generation["texts"].items():
         write_document(f"# {path}\n{text}" + ("" if text.endswith("\n") else "\n"))

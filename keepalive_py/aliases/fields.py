@@ -1,0 +1,138 @@
+"""Former names of fields in JSON documents. A document has both names, with the same value. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from keepalive_py.aliases.names import FORMER_KINDS, KEYWORDS
+
+
+class Shape:
+    """An object, or a list of them. `names` has the present names of fields by their former ones, `inner` the
+    shapes of fields by their present names, `each` the shape of all fields."""
+
+    def __init__(
+        self, names: Mapping[str, str] | None = None, each: Shape | None = None, **inner: Shape
+    ) -> None:
+        self.names = names or {}
+        self.each = each
+        self.inner = inner
+
+    def with_former(self, value: Any) -> Any:
+        """Return a copy that has the former names, too."""
+        if isinstance(value, dict):
+            if self.each is not None:
+                return {name: self.each.with_former(item) for name, item in value.items()}
+            value = value.copy()
+            for name, shape in self.inner.items():
+                if value.get(name):
+                    value[name] = shape.with_former(value[name])
+            for former, present in self.names.items():
+                if present in value:
+                    value.setdefault(former, value[present])
+        elif isinstance(value, list | tuple):
+            return [self.with_former(item) for item in value]
+        return value
+
+    def add_present(self, value: Any) -> None:
+        """Add the present names to the reply of an older daemon."""
+        if isinstance(value, dict):
+            for former, present in self.names.items():
+                if former in value:
+                    value.setdefault(present, value[former])
+            for name, shape in (dict.fromkeys(value, self.each) if self.each else self.inner).items():
+                shape.add_present(value.get(name))
+        elif isinstance(value, list):
+            for item in value:
+                self.add_present(item)
+
+
+UNCHANGED: Final = Shape()
+EVENT: Final = Shape({"vs": "service", "rs": "server"})
+OVERRIDE: Final = Shape({"since": "created_at", "until": "expires_at"})
+OVERRIDES: Final = Shape(
+    {"lifted": "deleted", "in_table": "applied", "remembered": "persisted"},
+    overrides=OVERRIDE,
+    addresses=OVERRIDE,
+    deleted=OVERRIDE,
+)
+CHECK_RUN: Final = Shape({"ago": "age_seconds", "took": "duration_seconds"})
+CHECK: Final = Shape({"took": "duration_seconds"}, history=CHECK_RUN)
+SERVER: Final = Shape(
+    {
+        "name": "server",
+        "since": "age_seconds",
+        "since_at": "changed_at",
+        "share": "slow_start_percent",
+        "held": "kept_despite_failure",
+    },
+    override=OVERRIDE,
+    changes=EVENT,
+    checks=CHECK,
+)
+COUNTS: Final = Shape({"held": "kept_despite_failure", "steered_empty": "emptied_by_override"})
+SERVICE: Final = Shape(
+    {"name": "service", "since": "age_seconds", "since_at": "changed_at"},
+    guards=COUNTS,
+    sorry_server=SERVER,
+    real_servers=SERVER,
+)
+PENDING_RELOAD: Final = Shape({"share_percent": "removed_percent"})
+CONFIGURATION: Final = Shape(
+    {"since": "applied_at", "held": "pending_confirmation"}, pending_confirmation=PENDING_RELOAD
+)
+ANNOUNCER: Final = Shape(
+    {"disagreements": "export_mismatches", "written": "written_at"}, drains=Shape(each=OVERRIDE)
+)
+TABLE: Final = Shape({"settled": "in_sync"})
+LOCAL_ADDRESS: Final = Shape({"share": "ports_used_ratio"})
+PROBES: Final = Shape({"took_by_kind": "duration_by_kind"})
+SESSION: Final = Shape({"virtual": "service"})
+STATUS: Final = Shape(
+    {"started": "started_at", "uptime": "uptime_seconds"},
+    services=COUNTS,
+    servers=COUNTS,
+    table=TABLE,
+    configuration=CONFIGURATION,
+    announcer=ANNOUNCER,
+    local_addresses_full=LOCAL_ADDRESS,
+)
+SNAPSHOT: Final = Shape(
+    {"started": "started_at", "steering": "overrides"},
+    probes=PROBES,
+    table=TABLE,
+    announcer=ANNOUNCER,
+    overrides=OVERRIDES,
+    local_addresses=Shape(full=LOCAL_ADDRESS),
+    virtual_servers=SERVICE,
+)
+
+# By the word after /v1/.
+RESOURCES: Final = {
+    "status": STATUS,
+    "snapshot": SNAPSHOT,
+    "overview": Shape(summary=STATUS, announcer=ANNOUNCER, overview=SERVICE),
+    "services": Shape(services=SERVICE),
+    "servers": Shape(servers=SERVER),
+    "checks": Shape(checks=CHECK),
+    "events": Shape(events=EVENT),
+    "overrides": OVERRIDES,
+    "config": CONFIGURATION,
+}
+LISTS: Final = {**RESOURCES, "virtual_servers": SNAPSHOT}  # by the field that has the rows
+LOCAL_ADDRESSES: Final = Shape(local_addresses=LOCAL_ADDRESS)
+EXPORT: Final = Shape(bgp_announcer=Shape(KEYWORDS["bgp_announcer"]))
+
+
+def shape_of(path: str) -> Shape:
+    """Return the shape of the responses of a resource."""
+    return RESOURCES.get(path.partition("?")[0].removeprefix("/v1/").partition("/")[0], UNCHANGED)
+
+
+def log_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a line of the JSON log. `event` is the kind under its first name."""
+    both: dict[str, Any] = EVENT.with_former(dict(fields))
+    if "kind" in both:
+        both["event"] = FORMER_KINDS.get(both["kind"], both["kind"])
+    return both

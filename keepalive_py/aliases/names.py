@@ -1,0 +1,72 @@
+"""Former names, each with the present one. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+OPTIONS: Final = {"roll-back": "rollback", "state-dir": "dump-dir"}  # of keepalive-py
+
+# Of keepalive-ctl. `cli/commands/former.py` has those that need more than another name.
+COMMANDS: Final = {"config apply": "reload", "check now": "checks run"}
+COMMAND_OPTIONS: Final = {"sessions": {"--vip": "--service", "--rs": "--server"}}
+COMMAND_CHOICES: Final = {("sessions", "--sort"): {"virtual": "service"}}
+
+# By block. Templates of routing daemons find those of `bgp_announcer` in `block`.
+KEYWORDS: Final = {
+    "bgp_announcer": {
+        "rise": "announce_after",
+        "fall": "withdraw_after",
+        "warm_up": "initial_check_timeout",
+        "hold_interface": "not_announced_interface",
+    },
+}
+# Keywords and blocks of forks of keepalived that are accepted without an effect, and why.
+NO_ACCESS_LISTS: Final = "access lists are not implemented, every client is served: use a firewall rule"
+IGNORED_KEYWORDS: Final = {
+    "virtual_server": {
+        "hash_target": "the agent of DPVS hashes by the client's address only",
+        "vip_bind_dev": "virtual addresses are bound by the operator, VRRP or bgp_announcer",
+        "daddr_group_name": NO_ACCESS_LISTS,
+        "waddr_group_name": NO_ACCESS_LISTS,
+    },
+    "the top level": {
+        "allow_address_group": NO_ACCESS_LISTS,
+        "deny_address_group": NO_ACCESS_LISTS,
+        "tunnel_group": "the agent of DPVS has no call for it",
+    },
+}
+
+EVENT_KINDS: Final = {
+    "server_held": "server_kept_despite_failure",
+    "server_gone": "server_removed",
+    "service_gone": "service_removed",
+    "group_member_gone": "group_member_removed",
+    "override_lifted": "override_deleted",
+    "pool_steered_empty": "pool_emptied_by_override",
+    "pool_steered_full": "pool_refilled",
+    "vip_held": "vip_not_announced",
+    "agreed": "export_restored",
+}
+FORMER_KINDS: Final = {present: former for former, present in EVENT_KINDS.items()}
+VIP_STATES: Final = {"held": "not_announced"}
+
+# Of keepalive_py.testing.
+PYTHON_NAMES: Final = {"running": "run_daemon", "Happening": "RecordedEvent"}
+PYTHON_MEMBERS: Final = {
+    "Daemon": {"heal": "recover", "say": "set_results", "settled": "wait_synced"},
+    "Server": {"deaf": "blackhole", "become": "set_behaviour", "holds": "withholds_reply"},
+    "DatagramServer": {"heard": "on_datagram"},
+    "MemoryDataplane": {"serves_by_mark": "supports_fwmarks"},
+    "MemoryNetwork": {
+        "add_foreign": "add_address",
+        "take_away": "remove_address",
+        "where": "links_with",
+        "on": "addresses_of",
+    },
+}
+PYTHON_ARGUMENTS: Final = {
+    ("Daemon", "expect_table"): {"wanted": "expected"},
+    ("Server", "withholds_reply"): {"peer": "client"},
+}
+OPTIONS_FIELDS: Final = {"roll_back": "rollback", "state_dir": "dump_dir"}
+BEHAVIOURS: Final = {"deaf": "blackhole"}

@@ -1,0 +1,149 @@
+"""Commands of earlier releases whose successors take other arguments."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import getpass
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from keepalive_py.cli import genhash
+from keepalive_py.cli.client import Client, NotAnswered
+from keepalive_py.cli.commands import Command, print_json, repeat
+from keepalive_py.cli.commands.announcer.vips import directory_argument
+from keepalive_py.cli.commands.config.check import file_arguments, options_of
+from keepalive_py.cli.commands.daemon import describe, overrides, status
+from keepalive_py.cli.terminal import Colorizer
+from keepalive_py.daemon.stored_data import Owner, owner_of
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.net import parse_address
+from keepalive_py.node.drains import ALL, Drain, Drains
+from keepalive_py.system.state_directory import StateDirectory
+
+
+def plan_arguments(parser: argparse.ArgumentParser) -> None:
+    file_arguments(parser)
+    parser.add_argument("--dataplane", choices=("auto", "ipvs", "memory", "dpvs"), default="auto")
+
+
+def plan(args: argparse.Namespace) -> int:
+    from keepalive_py.cli.dry_run import dry_run
+
+    return dry_run(replace(options_of(args, args.file), dataplane=args.dataplane))
+
+
+def status_tree(args: argparse.Namespace) -> int:
+    client = Client(args.control)
+
+    def show() -> None:
+        if args.json:
+            print_json(client.get("/v1/snapshot"))
+            return
+        paint, state = Colorizer(), client.get("/v1/status")
+        print("\n".join([*status.summary(state, paint), *status.overrides(client, state, paint)]))
+        for service in client.get("/v1/services")["services"]:
+            print("\n".join(tree_lines(service, paint)))
+
+    return repeat(show, args.watch)
+
+
+def tree_lines(service: dict[str, Any], paint: Colorizer) -> Iterator[str]:
+    yield f"{paint('bold', describe.service_address(service))} {paint(*describe.service_state(service))}"
+    for server in service["real_servers"]:
+        branch = "└─" if server is service["real_servers"][-1] else "├─"
+        colour, state = describe.server_state(server)
+        active = (server["counters"] or {}).get("active_connections", "-")
+        weight = "-" if server["effective_weight"] is None else server["effective_weight"]
+        head = f"  {branch} {server['server']:<28} {paint(colour, f'{state:<8}')}"
+        yield f"{head}  weight {weight:<4} active {active:<5} {describe.state_reason(server)}".rstrip()
+
+
+def address(text: str) -> str:
+    return text if text == ALL else str(parse_address(text))
+
+
+def undrain_arguments(parser: argparse.ArgumentParser) -> None:
+    directory_argument(parser)
+    parser.add_argument("vips", nargs="*", type=address, metavar="VIP", help="default: the whole node")
+
+
+def drain_arguments(parser: argparse.ArgumentParser) -> None:
+    undrain_arguments(parser)
+    parser.add_argument("--for", dest="seconds", type=overrides.duration, default=0.0, metavar="TIME")
+    parser.add_argument("--reason", default="", metavar="TEXT")
+    parser.add_argument("--wait", type=overrides.duration, default=0.0, metavar="TIME")
+
+
+def drain(args: argparse.Namespace) -> int:
+    names, (owner, client) = args.vips or [ALL], find_daemon(args)
+    if client is None:
+        now = time.time()
+        new = Drain(getpass.getuser(), args.reason, now, now + args.seconds if args.seconds else 0.0)
+        return asyncio.run(change_saved(owner, args.state_directory, names, new))
+    for name in names:
+        client.post("/v1/overrides", action="drain", seconds=args.seconds, reason=args.reason, **target(name))
+    deadline = time.monotonic() + args.wait
+    for name in names if args.wait else ():
+        quietly = argparse.Namespace(server=None, json=True, **target(name))
+        if overrides.wait_drained(client, quietly, max(0.0, deadline - time.monotonic())):
+            return 1
+    return 0
+
+
+def undrain(args: argparse.Namespace) -> int:
+    """Without an address, end all drains."""
+    owner, client = find_daemon(args)
+    if client is None:
+        return asyncio.run(change_saved(owner, args.state_directory, args.vips, None))
+    for drained in client.get("/v1/overrides")["addresses"]:
+        name = ALL if drained["node"] else drained["vip"]
+        if name in args.vips or not args.vips:
+            client.delete("/v1/overrides", **target(name))
+    return 0
+
+
+def target(name: str) -> dict[str, Any]:
+    return {"node": True, "vip": None} if name == ALL else {"node": None, "vip": name}
+
+
+def find_daemon(args: argparse.Namespace) -> tuple[Owner, Client | None]:
+    """Return the daemon whose announcer has the directory, and a client if it runs."""
+    directory = StateDirectory(args.state_directory, print_warning, read_only=True)
+    owner = owner_of(directory) or Owner(args.control, "")
+    if not owner.control:
+        raise KeepaliveError("a drain needs the control socket: start the daemon without `--control none`")
+    client = Client(owner.control)
+    try:
+        client.get("/v1/live")
+    except NotAnswered as error:
+        if isinstance(error.__context__, FileNotFoundError | ConnectionRefusedError):
+            return owner, None
+        raise
+    return owner, client
+
+
+async def change_saved(owner: Owner, directory: str, names: list[str], new: Drain | None) -> int:
+    """Change the drains that the next start finds."""
+    drains = Drains(StateDirectory(owner.state_directory, print_warning))
+    await drains.load(directory)
+    for name in names or list(drains.current):
+        drains.change(name, new)
+    is_saved = await drains.save()
+    await drains.close()
+    return 0 if is_saved else 1
+
+
+def print_warning(text: str) -> None:
+    print(text, file=sys.stderr)
+
+
+COMMANDS = (
+    Command("config plan", "The same as `keepalive-py --dry-run`.", plan_arguments, plan),
+    Command("genhash", "The same as `keepalive-py --genhash`.", genhash.add_arguments, genhash.run),
+    Command("announcer drain", "Like `drain --vip` and `drain --node`.", drain_arguments, drain),
+    Command("announcer undrain", "Like `undrain --vip` and `undrain --node`.", undrain_arguments, undrain),
+)

@@ -1,0 +1,72 @@
+"""Lets `keepalive-ctl` accept the names of earlier releases. Help and completion leave them out."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from keepalive_py.aliases.names import COMMAND_CHOICES, COMMAND_OPTIONS, COMMANDS
+
+
+def add_former_names(top: argparse.ArgumentParser) -> None:
+    """`top` may have only some commands (`ctl.commands`)."""
+    for name, options in COMMAND_OPTIONS.items():
+        if parser := _find(top, name):
+            for former, present in options.items():
+                action = parser._option_string_actions[present]
+                parser.add_argument(former, dest=action.dest, type=action.type, help=argparse.SUPPRESS)
+    for (name, option), choices in COMMAND_CHOICES.items():
+        if parser := _find(top, name):
+            parser._option_string_actions[option].type = partial(_present, choices)
+    if parser := _find(top, "status"):
+        parser.add_argument("--tree", dest="run", action="store_const", const=_tree, help=argparse.SUPPRESS)
+    if _find(top, "config"):
+        _add_commands(top)
+
+
+def _add_commands(top: argparse.ArgumentParser) -> None:
+    from keepalive_py.cli.commands import former
+
+    for name, present in COMMANDS.items():
+        _add(
+            top, name, parents=[_find(top, present)], add_help=False, description=f"The same as `{present}`."
+        )
+    for command in former.COMMANDS:
+        parser = _add(top, command.name, description=command.help)
+        command.arguments(parser)
+        parser.set_defaults(run=command.run)
+
+
+def _add(top: argparse.ArgumentParser, name: str, **options: Any) -> Any:
+    group, _, word = name.rpartition(" ")
+    parent = _find(top, group) or _add(top, group)
+    commands = _commands(parent) or parent.add_subparsers(metavar="COMMAND", required=True)
+    return commands.add_parser(word, **options)
+
+
+def _find(parser: Any, name: str) -> Any:
+    """Return the parser of a command, or None."""
+    for word in name.split():
+        commands = _commands(parser)
+        parser = (commands.choices if commands else parser.below).get(word)
+        if parser is None:
+            break
+    return parser
+
+
+def _commands(parser: argparse.ArgumentParser) -> Any:
+    return next(
+        (action for action in parser._actions if isinstance(action, argparse._SubParsersAction)), None
+    )
+
+
+def _present(choices: Mapping[str, str], word: str) -> str:
+    return choices.get(word, word)
+
+
+def _tree(args: argparse.Namespace) -> int:
+    from keepalive_py.cli.commands import former  # too slow an import for a plain `status`
+
+    return former.status_tree(args)

@@ -1,0 +1,19 @@
+"""The kinds of events that a webhook can select. A test compares them with the code. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+EVENT_KINDS: Final = (
+    "address_drained", "address_undrained", "attempt_failed", "check_armed", "check_failed", "check_passed",
+    "drift", "export_restored", "group_member_added", "group_member_removed", "not_exported",
+    "override_deleted", "override_expired", "override_set", "part_passed", "pool_emptied",
+    "pool_emptied_by_override", "pool_refilled", "pool_restored", "quorum_gained", "quorum_lost",
+    "reload_complete", "reload_pending_confirmation", "reload_refused", "server_down",
+    "server_kept_despite_failure", "server_released", "server_removed", "server_suppressed", "server_up",
+    "server_withdrawn", "service_removed", "service_withdrawn", "slow_start", "sorry_server_in",
+    "sorry_server_out", "step_refused", "still_exported", "uplink_degraded", "uplink_down", "uplink_up",
+    "uplinks_back", "uplinks_degraded", "uplinks_lost", "vip_adopted", "vip_announced", "vip_draining",
+    "vip_drifted", "vip_not_announced", "vip_repaired", "vip_withdrawn", "vrrp_advert_refused",
+    "vrrp_state", "weight_changed", "withdrawal_confirmed",
+)  # fmt: skip

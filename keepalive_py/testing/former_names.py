@@ -1,0 +1,19 @@
+"""Adds the names of earlier releases to the test kit."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from keepalive_py.aliases.names import PYTHON_ARGUMENTS, PYTHON_MEMBERS, PYTHON_NAMES
+from keepalive_py.aliases.python import add_members, with_former_arguments
+
+
+def add_former_names(kit: dict[str, Any]) -> None:
+    """`kit` is the namespace of the package."""
+    for (owner, method), names in PYTHON_ARGUMENTS.items():
+        setattr(kit[owner], method, with_former_arguments(getattr(kit[owner], method), names))
+    for owner, names in PYTHON_MEMBERS.items():
+        add_members(kit[owner], names)
+    for former, present in PYTHON_NAMES.items():
+        kit[former] = kit[present]
+        kit["__all__"].append(former)
