@@ -57,6 +57,11 @@ def _fits(line: str) -> bool:
     return len(line.encode("utf-8", "surrogateescape")) <= MAX_LINE_LENGTH
 
 
+def _is_broken(line: str) -> bool:
+    """Return whether the reader skips the line."""
+    return "\0" in line or not _fits(line)
+
+
 # Reading
 
 
@@ -67,7 +72,7 @@ def _parsed(physical: list[str]) -> Iterator[_Line]:
     for original in lines:
         original = original.rstrip("\r")
         text = original.strip(BLANKS)
-        if "\0" in original or not _fits(original):
+        if _is_broken(original):
             yield _Line(original, original, depth, depth, depth, fixed=True)
         elif not text or text[0] in "#!":
             yield _Line(text, original, depth, depth, depth, comment=bool(text))
@@ -88,13 +93,13 @@ def _may_define_lines(line: str) -> bool:
 
 
 def _further_lines(lines: Iterator[str]) -> Iterator[str]:
-    """A line that is empty ends a definition, one with only blanks or a comment does not."""
+    """A line that is empty ends a definition, a broken one or one with only blanks or a comment does not."""
     for line in lines:
         line = line.rstrip("\r")
         yield line
         text = uncomment(Text.of_line(line))[0].text
         continued = line.rstrip(BLANKS).endswith("\\") or text.endswith("\\")
-        if not line or (text and not continued):
+        if not line or (text and not continued and not _is_broken(line)):
             return
 
 

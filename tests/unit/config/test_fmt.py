@@ -183,6 +183,16 @@ def test_a_line_that_would_become_too_long_stays() -> None:
     assert format_text(text) == text
 
 
+@pytest.mark.parametrize(
+    "skipped", ["x" * 1023, "\u00e4" * 600, "a\0b"], ids=["long", "long in bytes", "NUL"]
+)
+@pytest.mark.parametrize("rest", ["a\n{\n}\n$A\n", "b {\n$A\n}\n", "  \nc\n$A\nd\n$A\n"])
+def test_a_definition_goes_on_after_a_line_that_is_skipped(skipped, rest):
+    text = f"$A=\\\n{skipped}\n{rest}"
+
+    assert meaning(format_text(text), "id") == meaning(text, "id")
+
+
 texts = st.lists(st.sampled_from(PIECES), max_size=30).map("".join)
 
 
