@@ -12,7 +12,10 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
+import socket
+import struct
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -20,10 +23,13 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from keepalive_py.errors import FeatureMissing
+from keepalive_py.system.atomic_write import write_setting
 
 T = TypeVar("T")
 
 CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
+CLONE_NEWUSER: Final = 0x10000000
+SIOCSIFFLAGS, IFF_UP = 0x8914, 0x1  # linux/sockios.h, linux/if.h
 NAMED_DIRECTORY: Final = "/run/netns/"  # of ip-netns(8)
 INIT_NAMESPACE: Final = "/proc/1/ns/net"
 
@@ -51,10 +57,28 @@ def enter_new() -> None:
     _check(_libc.unshare(CLONE_NEWNET))
 
 
+def enter_new_user(*, as_root: bool = True) -> None:
+    """Move the process, which must have one thread, into a new user namespace: there it may make network
+    namespaces. Raises OSError where that is forbidden."""
+    user, group = os.geteuid(), os.getegid()
+    _check(_libc.unshare(CLONE_NEWUSER))
+    write_setting("/proc/self/setgroups", "deny")
+    write_setting("/proc/self/uid_map", f"{0 if as_root else user} {user} 1")
+    write_setting("/proc/self/gid_map", f"{0 if as_root else group} {group} 1")
+
+
+def set_loopback_up() -> None:
+    """Set `lo` up in the namespace of the calling thread. Raises OSError."""
+    with socket.socket() as opened:
+        fcntl.ioctl(opened, SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", IFF_UP))
+
+
 def thread_net() -> Path:
     """Return the directory with the tables of the calling thread's namespace, which may not be that of the
-    process. `/proc/thread-self/net` is the same, but only from Linux 3.17."""
-    return Path(f"/proc/self/task/{threading.get_native_id()}/net")
+    process. Linux 3.10 has neither `/proc/thread-self` nor a `net` below `task`; there the number of the
+    thread is used, which is right only in a /proc of our own PID namespace."""
+    own = Path("/proc/thread-self/net")
+    return own if own.exists() else Path(f"/proc/{threading.get_native_id()}/net")
 
 
 def run_in(name: str | None, function: Callable[[], T]) -> T:

@@ -31,7 +31,7 @@ class Namespace:
         self._thread.start()
         self.call(namespaces.enter_new)
         self.path = Path(f"/proc/self/task/{self._thread.native_id}/ns/net")
-        self.ip("link set lo up")
+        self.call(namespaces.set_loopback_up)
 
     def _run_loop(self) -> None:
         asyncio.set_event_loop(self.loop)
@@ -63,7 +63,7 @@ class Namespace:
 
     def proc_net(self, name: str) -> str:
         """Read a file of the namespace's /proc/net. Works in any thread."""
-        return Path(f"/proc/self/task/{self._thread.native_id}/net/{name}").read_text()
+        return Path(f"/proc/{self._thread.native_id}/net/{name}").read_text()
 
     def sysctl(self, name: str, value: int) -> None:
         """Set a value by its dotted name, in which no interface name may have a dot."""

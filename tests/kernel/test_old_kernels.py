@@ -47,7 +47,10 @@ class OnOldKernel(KeepalivePy):
     kernel = ""
 
     def command(self) -> list[str]:
-        return [sys.executable, "-m", "lab.old_kernel", self.kernel, *super().command()]
+        command = [sys.executable, "-m", "lab.old_kernel", self.kernel, *super().command()]
+        # Linux 3.10 has no /proc/thread-self, and no `net` below /proc/PID/task.
+        hide = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /proc/$$/task && exec "$@"', "sh"]
+        return hide + command if self.kernel == "3.10" else command
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -55,6 +56,6 @@ def test_the_tables_are_those_of_the_thread() -> None:
 def test_no_module_needs_a_file_that_came_with_linux_3_17() -> None:
     """A filter of system calls cannot hide a file of /proc from the tests with old kernels."""
     package = Path(keepalive_py.__file__).parent
-    assert [
-        path for path in package.rglob("*.py") if '"/proc/thread-self' in path.read_text(encoding="utf-8")
-    ] == []
+    newer = re.compile(r'"/proc/(thread-self|[^/]+/task/[^/]+/net)')
+    users = [path for path in package.rglob("*.py") if newer.search(path.read_text(encoding="utf-8"))]
+    assert users == [package / "kernel/namespaces.py"]  # which has another way, see test_old_kernels.py
