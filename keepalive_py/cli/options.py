@@ -205,8 +205,8 @@ FLAGS: tuple[Flag, ...] = (
 )  # fmt: skip
 
 OWN_FLAGS: tuple[Flag, ...] = (
-    Flag("", "dataplane", "KIND", "balance with ipvs, dpvs or memory (for tests); auto: ipvs if available",
-         store_choice("dataplane", "auto", "ipvs", "memory", "dpvs")),
+    Flag("", "dataplane", "KIND", "balance with ipvs, nftables, dpvs or memory; auto: ipvs, else nftables",
+         store_choice("dataplane", "auto", "ipvs", "memory", "dpvs", "nftables")),
     Flag("", "probe-engine", "KIND", "run the checks with io_uring or epoll; auto: io_uring if available",
          store_choice("probe_engine", "auto", "io_uring", "epoll")),
     Flag("", "dry-run", "", "print the changes to the table and exit", store("dry_run", True)),

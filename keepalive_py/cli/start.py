@@ -155,7 +155,11 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
 
 def other_managers(options: Options, ready: LoadedConfig) -> list[Manager]:
     """Return the programs beside which this daemon must not run."""
-    balances = options.role == "balancer" and options.serve_checkers and options.dataplane in ("auto", "ipvs")
+    balances = (
+        options.role == "balancer"
+        and options.serve_checkers
+        and options.dataplane in ("auto", "ipvs", "nftables")
+    )
     return find_managers(ready.settings.net_namespace_ipvs) if balances else []
 
 

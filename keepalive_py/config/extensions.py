@@ -19,6 +19,7 @@ from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.config.blocks.control import ControlApi, Webhook
 from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.config.blocks.flowtable import Flowtable
 from keepalive_py.config.blocks.reconcile import Reconcile
 from keepalive_py.config.blocks.session_replication import SessionReplication
 from keepalive_py.config.blocks.toa import Toa
@@ -28,6 +29,7 @@ __all__ = ["EXTRA_BLOCKS"]
 
 EXTRA_BLOCKS: Final[dict[str, Block]] = {
     "dpvs": Block(DpvsAgent),
+    "flowtable": Block(Flowtable),
     "bgp_announcer": Block(BgpAnnouncer),
     "control": Block(ControlApi),
     "webhook": Block(Webhook, head=Word()),

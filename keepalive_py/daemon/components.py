@@ -25,8 +25,10 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.balancer.new_checks import run_new_checks
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.dataplane.drift import VIP_MOVED
+from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.kernel_settings import KernelSettings
+from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.health.events import Event
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
@@ -157,6 +159,8 @@ def create_components(
     return [
         node,
         settings,
+        FormerDataplane(dataplane, state),
+        NftablesOptions(dataplane.name),
         # Before the announcer, which may wait for a drain: the addresses decide which services are checked.
         HaSuspend(balancer),
         modules,  # before the announcer, which asks for their state

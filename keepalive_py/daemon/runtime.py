@@ -124,7 +124,7 @@ class DaemonRuntime:
         """Open the dataplane and create the parts of the daemon. Raises KeepaliveError, OSError."""
         log.logger.debug("Initializing ipvs")
         dataplane, engine = await self.open_dataplane(), self.create_engine()
-        if dataplane.name == "ipvs":
+        if dataplane.name == "ipvs" or (dataplane.name == "nftables" and self.running.config.virtual_servers):
             self.claim = TableClaim(self.running.config.global_defs.net_namespace_ipvs)
         engine.attach(asyncio.get_running_loop())
         components = self.components = Components()

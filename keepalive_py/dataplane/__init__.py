@@ -6,6 +6,7 @@
 | `ipvs`, `ipvs_socket` | IPVS, over generic netlink |
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
+| `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
 | `dpvs` | DPVS, over the HTTP API of its agent; only if configured |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
@@ -29,17 +30,21 @@ from typing import Final
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
+from keepalive_py.dataplane import nftables
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs_socket import IPVS_FEATURES
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
 
 AUTO, DPVS = "auto", "dpvs"
-NAMES = (AUTO, "ipvs", "memory", DPVS)
+IPVS, NFTABLES = "ipvs", nftables.NAME
+NAMES = (AUTO, IPVS, "memory", DPVS, NFTABLES)
 # SIGTERM has no effect meanwhile, and the systemd unit waits 30 s for it.
 RANDOM_NUMBERS_TIMEOUT: Final = 20.0  # seconds
 
@@ -50,7 +55,19 @@ FACTORIES: Mapping[str, Factory] = {
     "ipvs": lambda namespace, agent: FullnatSnatDataplane(namespace=namespace),
     "memory": lambda namespace, agent: MemoryDataplane(),
     DPVS: lambda namespace, agent: _dpvs(agent),
+    NFTABLES: lambda namespace, agent: _nftables(namespace),
 }
+
+
+def _nftables(namespace: str | None) -> Dataplane:
+    from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
+
+    return NftablesDataplane(namespace=namespace)
+
+
+def in_use(namespace: str | None = None) -> str:
+    """Return the name of the dataplane that has the services of the kernel, for a reader without a daemon."""
+    return NFTABLES if has_table(SERVICES_TABLE, namespace) else IPVS
 
 
 def _dpvs(agent: DpvsAgent | None) -> Dataplane:
@@ -76,9 +93,9 @@ async def choose(
 ) -> Dataplane:
     """Return the open dataplane `name`; with `marks` one that serves groups by fwmark, if it can.
 
-    `auto` is IPVS. If the kernel has none, it is `memory`, and `warn` says that no traffic is balanced; an
-    IPVS that we may not use is an error. Raises FeatureMissing, KernelError, and ConfigError for an unknown
-    name.
+    `auto` is IPVS, or nftables if the kernel has none; an IPVS that we may not use is an error. Without both
+    it is `memory`, and `warn` says that no traffic is balanced. Raises FeatureMissing, KernelError, and
+    ConfigError for an unknown name.
     """
     if name != AUTO:
         return await _with_fwmarks(await _open(name, namespace, agent), namespace, marks, warn)
@@ -88,8 +105,14 @@ async def choose(
         # A namespace that cannot be entered does not mean that the kernel has no IPVS.
         if missing.feature not in IPVS_FEATURES:
             raise
-        warn(f"{missing}; services are kept in memory only, NO TRAFFIC IS BALANCED")
+        no_ipvs = str(missing)
+    try:
+        dataplane = await _open(NFTABLES, namespace, agent)
+    except (FeatureMissing, KernelError) as error:
+        warn(f"{no_ipvs}; {error}; services are kept in memory only, NO TRAFFIC IS BALANCED")
         return await _open("memory", namespace, agent)
+    warn("This kernel has no IPVS: using the nftables dataplane, which has NAT and FULLNAT")
+    return dataplane
 
 
 async def _open(name: str, namespace: str | None, agent: DpvsAgent | None) -> Dataplane:

@@ -8,7 +8,7 @@ step that was tried (`history`).
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -115,19 +115,29 @@ class _Entry:
 
 
 class MemoryDataplane:
-    """A Dataplane. `schedulers` and `engines` are those that its "kernel" was built with."""
+    """A Dataplane. `schedulers` and `engines` are those that its "kernel" was built with. It starts
+    with `table`. `unsupported` says why a destination cannot join the others of its service, if so."""
 
     name = "memory"
     service_options = OPTION_NAMES
     supports_fwmarks = True
 
     def __init__(
-        self, *, schedulers: Collection[str] = SCHEDULERS, engines: Collection[str] = ENGINES
+        self,
+        *,
+        schedulers: Collection[str] = SCHEDULERS,
+        engines: Collection[str] = ENGINES,
+        table: Table | None = None,
+        unsupported: Callable[[Destination, Mapping[Endpoint, Destination]], str] = lambda new, others: "",
     ) -> None:
         self.history: list[Step] = []
         self._schedulers = schedulers
         self._engines = engines
-        self._entries: dict[ServiceKey, _Entry] = {}
+        self._unsupported = unsupported
+        self._entries = {
+            key: _Entry(entry.service, destinations=dict(entry.destinations))
+            for key, entry in (table or {}).items()
+        }
         self._timeouts = DEFAULT_TIMEOUTS
         self._daemons: dict[bool, LvsSyncDaemon] = {}
         self._scripted_errors: list[_ScriptedError] = []
@@ -160,6 +170,9 @@ class MemoryDataplane:
         """Keep the table, as the kernel does."""
 
     async def read(self) -> Table:
+        return self.table()
+
+    def table(self) -> Table:
         return {
             key: ServiceEntry(
                 entry.service,
@@ -175,7 +188,7 @@ class MemoryDataplane:
         time_slice = TimeSlice()
         for step in steps:
             self._record(step)
-            refusals.append(self._scripted_refusal(step) or step_errors.run_with_fallback(step, self._run))
+            refusals.append(self._scripted_refusal(step) or self.execute(step))
             await time_slice.checkpoint()
         return [refusal for refusal in refusals if refusal is not None]
 
@@ -217,6 +230,13 @@ class MemoryDataplane:
         self._daemons.pop(master, None)
 
     # ------------------------------------------------------------ one step
+
+    def execute(self, step: Step) -> StepError | None:
+        if isinstance(step, AddDestination | EditDestination) and (entry := self._entries.get(step.key)):
+            reason = self._unsupported(step.destination, entry.destinations)
+            if reason and not _check_destination(step.key.family, step.destination, syncing=False):
+                return StepError(step, errno.EOPNOTSUPP, reason)
+        return step_errors.run_with_fallback(step, self._run)
 
     def _record(self, step: Step) -> None:
         """Add the step to the history, whose length is bounded for daemons that run for months."""

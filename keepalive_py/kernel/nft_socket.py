@@ -7,13 +7,16 @@ no data, which a map needs.
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import socket
 from collections.abc import Iterator, Sequence
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs import nftables as wire
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, ReceiveOverflow
+from keepalive_py.kernel.raw_tcp import attach
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
 
@@ -22,6 +25,7 @@ class NfTables:
     """A socket for nf_tables. `namespace` is as in `kernel.namespaces.run_in`."""
 
     needs = NEEDS
+    name = wire.TABLE
 
     def __init__(self, namespace: str | None = None) -> None:
         """Open the socket. Raises FeatureMissing."""
@@ -34,6 +38,10 @@ class NfTables:
     def port(self) -> int:
         """The number that identifies our requests in notifications."""
         return self._socket.port
+
+    def exists(self) -> bool:
+        """Return whether the family `inet` has the table `name`. Raises KernelError."""
+        return bool(self._dump(wire.message(wire.GET_TABLE, netlink.NLM_F_ACK, wire.text(1, self.name))))
 
     def _dump(self, request: bytes) -> list[bytes]:
         """Return the answers to a dump, or [] if the table does not exist. Raises KernelError."""
@@ -54,11 +62,12 @@ class NfTables:
     def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
         """Apply all messages or none; without `commit` the kernel only checks them. Raises KernelError.
 
-        The kernel answers each message in order, so the first error or the last answer ends the transaction.
+        The kernel reports errors in order, and acknowledges the last message.
         """
         if not messages:
             return
         first = self._socket.reserve(len(messages))
+        messages = [*map(wire.without_acknowledgement, messages[:-1]), messages[-1]]
         self._socket.send(wire.batch(wire.number_messages(messages, first), first, commit=commit))
         last = first + len(messages) - 1
         failed = 0
@@ -89,12 +98,14 @@ class TableMissing(KernelError):
 
 
 class NftablesMonitor:
-    """Notifies of changes that other programs make to the table of FULLNAT."""
+    """Notifies of changes that other programs make to our tables."""
 
-    def __init__(self, namespace: str | None, ours: NfTables) -> None:
-        """Subscribe to the changes. `ours` sends our own requests. Raises FeatureMissing, OSError."""
+    def __init__(self, namespace: str | None, *ours: NfTables) -> None:
+        """Subscribe to the changes. `ours` send our own requests. Raises FeatureMissing, OSError."""
         self._ours = ours
         self._socket = _open(namespace, groups=1 << (wire.GROUP - 1))
+        with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
+            attach(duplicate, netlink.filter_out_ports([table.port for table in ours]))
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -111,9 +122,18 @@ class NftablesMonitor:
         return foreign
 
     def _is_foreign(self, message: netlink.Message) -> bool:
-        return message.port != self._ours.port and wire.is_ours(
-            bytes(message.payload[netlink.NETFILTER.size :])
-        )
+        body = bytes(message.payload[netlink.NETFILTER.size :])
+        return any(wire.is_ours(body, table.name) for table in self._ours)
+
+
+def has_table(name: str, namespace: str | None = None) -> bool:
+    """Return whether this table exists. It does not where nf_tables is missing or forbidden."""
+    try:
+        with contextlib.closing(NfTables(namespace)) as table:
+            table.name = name
+            return table.exists()
+    except (FeatureMissing, KernelError):
+        return False
 
 
 def _open(namespace: str | None, groups: int = 0) -> NetlinkSocket:

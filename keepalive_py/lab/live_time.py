@@ -23,6 +23,7 @@ class LiveClock:
 
     def __init__(self) -> None:
         self.seconds = 0.0
+        self.stalls: list[tuple[float, float]] = []  # when the thread should have run, and when it did
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._count, name="live clock", daemon=True)
 
@@ -39,6 +40,8 @@ class LiveClock:
         while not self._stopped.wait(TICK):
             now = time.monotonic()
             self.seconds += min(now - last, MAX_TICK)
+            if now - last > MAX_TICK:
+                self.stalls.append((last + TICK, now))
             last = now
 
 

@@ -15,7 +15,9 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel import namespaces
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_DONE, NLMSG_ERROR, outcome
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, ReceiveOverflow
+from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.proc import Services, parse, parse_services
@@ -32,13 +34,18 @@ TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
 
 
 def services() -> Services:
-    """Return the services of IPVS, and the number of connections of each real server. Raises
+    """Return the services of IPVS or nftables, and the number of connections of each real server. Raises
     FeatureMissing."""
+    if has_table(SERVICES_TABLE):
+        from keepalive_py.sessions.nftables import read_services
+
+        return read_services(conntrack_entries()[0])
     try:
         with (namespaces.thread_net() / SERVICES).open() as lines:
             return parse_services(lines)
     except FileNotFoundError:
-        raise FeatureMissing("the session table", "a kernel with IPVS (module ip_vs)") from None
+        needs = "a kernel with IPVS (module ip_vs), or root and services in the nftables dataplane"
+        raise FeatureMissing("the session table", needs) from None
 
 
 def read() -> Iterator[Session]:
@@ -51,6 +58,9 @@ def read() -> Iterator[Session]:
     was enabled are missing.
     """
     balanced = services()
+    if not balanced.in_ipvs:
+        yield from _tracked(balanced, ())
+        return
     with (namespaces.thread_net() / CONNECTIONS).open() as lines:
         heading = next(lines, "")
         if "LocalIP" in heading or not _are_tracked():
@@ -113,7 +123,7 @@ def tracked(family: Family) -> Iterator[Session]:
             continue
         protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
         state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
-        if state == "ESTABLISHED" and timeout <= longest_copy:
+        if state == "ESTABLISHED" and 0 < timeout <= longest_copy:
             continue
         if local == client and local_port == client_port:
             local, local_port = b"", 0

@@ -64,6 +64,7 @@ class Services:
     virtual: set[tuple[int, bytes, int]] = field(default_factory=set)
     servers_of_marks: set[tuple[bytes, int]] = field(default_factory=set)
     only_nat: bool = True
+    in_ipvs: bool = True
     connections: Counter[tuple[bytes, int]] = field(default_factory=Counter)
 
     def has(self, session: Session) -> bool:

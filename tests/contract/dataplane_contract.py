@@ -46,6 +46,10 @@ class Backend:
     plane: Dataplane
     schedulers: Collection[str]
     engines: Collection[str]
+    only_nat: bool = False  # neither DR, TUN nor thresholds
+
+    def lacks(self, wanted: Destination) -> bool:
+        return self.only_nat and (wanted.forwarding is not Forwarding.NAT or wanted.u_threshold > 0)
 
 
 def codes(refusals: list[StepError]) -> list[str]:
@@ -292,8 +296,13 @@ class DataplaneContract:
 
     @pytest.mark.parametrize(("key", "wanted"), DESTINATIONS)
     async def test_a_destination_is_read_back_as_it_was_added(
-        self, plane: Dataplane, key: ServiceKey, wanted: Destination
+        self, backend: Backend, plane: Dataplane, key: ServiceKey, wanted: Destination
     ) -> None:
+        if backend.lacks(wanted):
+            await accept(plane, AddService(service(key)))
+            assert await refused(plane, AddDestination(key, wanted)) == "ENOTSUP"
+            assert await plane.read() == table((service(key), []))
+            return
         await accept(plane, AddService(service(key)), AddDestination(key, wanted))
         assert await plane.read() == table((service(key), [wanted]))
         await accept(plane, DeleteDestination(key, wanted.endpoint))
@@ -301,10 +310,19 @@ class DataplaneContract:
 
     @pytest.mark.parametrize(("key", "wanted"), DESTINATIONS)
     async def test_a_destination_is_edited_to_anything_and_back(
-        self, plane: Dataplane, key: ServiceKey, wanted: Destination
+        self, backend: Backend, plane: Dataplane, key: ServiceKey, wanted: Destination
     ) -> None:
         plain = replace(RS, endpoint=wanted.endpoint, forwarding=Forwarding.TUN)
+        if backend.only_nat:
+            other = RS if key.family is Family.INET else RS6
+            plain = Destination(
+                (wanted if wanted.endpoint.family is key.family else other).endpoint, weight=9
+            )
         await accept(plane, AddService(service(key)), AddDestination(key, plain))
+        if backend.lacks(wanted):
+            assert await refused(plane, EditDestination(key, wanted)) == "ENOTSUP"
+            assert await destinations(plane, key) == [plain]
+            return
         await accept(plane, EditDestination(key, wanted))
         assert await destinations(plane, key) == [wanted]
         await accept(plane, EditDestination(key, plain))

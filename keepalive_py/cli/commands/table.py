@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
 from keepalive_py.config.model import SchedulerFlag
-from keepalive_py.dataplane import choose
+from keepalive_py.dataplane import choose, in_use
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.plan.table import Destination, ServiceEntry, ServiceKey, Table
 
@@ -33,7 +33,9 @@ def run(args: argparse.Namespace) -> int:
 
 
 async def read(namespace: str | None) -> tuple[Table, AllCounters]:
-    dataplane = await choose("ipvs", namespace=namespace, warn=lambda text: print(text, file=sys.stderr))
+    dataplane = await choose(
+        in_use(namespace), namespace=namespace, warn=lambda text: print(text, file=sys.stderr)
+    )
     try:
         return await dataplane.read(), await dataplane.counters()
     finally:

@@ -37,7 +37,7 @@ T = TypeVar("T")
 CHECK_INTERVAL: Final = 10.0  # seconds between two searches for new interfaces and deleted filters
 FILE: Final = Format("toa_insertion.json", 2)
 FILTER_NAME: Final = "keepalive_py"
-KERNEL_DATAPLANE: Final = "ipvs"
+KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 
 
 def insert_block(config: Config) -> ToaInsert | None:
@@ -89,7 +89,7 @@ class OptionInserter(Component):
         block, services = insert_block(config), fullnat_services(config)
         if block is None or not services:
             return
-        if self._dataplane != KERNEL_DATAPLANE:
+        if self._dataplane not in KERNEL_DATAPLANES:
             log.warning(
                 f"toa insert has no effect: {self._dataplane} handles the option itself, or has no traffic"
             )

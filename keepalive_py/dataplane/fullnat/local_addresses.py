@@ -20,7 +20,7 @@ from typing import Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.dataplane.fullnat.port_usage import PortUsageMonitor
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL
@@ -32,7 +32,7 @@ from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 
 FILE: Final = "local_addresses.json"
-KERNEL_DATAPLANE: Final = "ipvs"
+KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 REMOVAL_INTERVAL: Final = 5.0  # s between two attempts to remove addresses that had sessions
 SETTLE_TIME: Final = 0.2  # s in which further changes are collected before the addresses are read
 
@@ -49,7 +49,10 @@ def configured_addresses(config: Config) -> dict[Address, str]:
 
 def addresses_in_use() -> set[Address]:
     """Return the local addresses that have sessions. Blocks. Raises KeepaliveError, OSError."""
-    return {ip_address(packed) for packed in {session.local for session in sessions.read()} if packed}
+    try:
+        return {ip_address(packed) for packed in {session.local for session in sessions.read()} if packed}
+    except FeatureMissing:  # the table of the nftables dataplane has gone with its last service
+        return set()
 
 
 class LocalAddresses(Component):
@@ -62,7 +65,7 @@ class LocalAddresses(Component):
     def __init__(
         self, dataplane: str, directory: str, *, in_use: Callable[[], set[Address]] = addresses_in_use
     ) -> None:
-        self.active = dataplane == KERNEL_DATAPLANE
+        self.active = dataplane in KERNEL_DATAPLANES
         self.ownership = Ownership(directory, FILE)
         self.in_use = in_use
         self.task: LocalAddressTask | None = None

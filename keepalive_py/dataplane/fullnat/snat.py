@@ -14,19 +14,19 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
-from keepalive_py.dataplane.interface import ServiceCounters, StepError
+from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED
-from keepalive_py.kernel.nft_socket import NftablesMonitor
+from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
 from keepalive_py.net import Address, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
@@ -41,16 +41,16 @@ from keepalive_py.system.switch_interval import TimeSlice
 BATCH_SIZE: Final = 256  # steps between two turns of the event loop
 
 
-class FullnatSnatDataplane:
-    """A Dataplane. `namespace` is the network namespace (None: that of this process)."""
+class SnatDataplane:
+    """A Dataplane: `inner`, which has NAT, with local addresses."""
 
-    name = "ipvs"
     supports_fwmarks = False
+    batch_size = BATCH_SIZE
 
-    def __init__(self, *, namespace: str | None = None) -> None:
+    def __init__(self, inner: Dataplane, sysctls: FullnatSysctls, namespace: str | None) -> None:
         self._namespace = namespace
-        self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
-        self._sysctls = FullnatSysctls(namespace)
+        self._inner = inner
+        self._sysctls = sysctls
         self._table: SnatTable | None = None
         self._contents = Contents()
         # Services with FULLNAT destinations that we wrote. IPVS returns these as NAT, and nf_tables does not
@@ -61,16 +61,19 @@ class FullnatSnatDataplane:
         self._lock = asyncio.Lock()
 
     async def open(self) -> None:
-        await self._ipvs.open()
+        await self._inner.open()
 
     @property
     def in_kernel(self) -> bool:
-        """Return whether this kernel's IPVS has FULLNAT itself."""
-        return self._ipvs.flavour.local_addresses
+        """Return whether `inner` has FULLNAT itself."""
+        return False
+
+    def _inner_tables(self) -> Sequence[NfTables]:
+        return ()
 
     @property
-    def service_options(self) -> frozenset[str]:
-        return self._ipvs.service_options
+    def service_options(self) -> Collection[str]:
+        return self._inner.service_options
 
     def watch(self, changed: Callable[[], None]) -> None:
         """Call `changed` when another program changes our nf_tables rules. Without them the kernel may stop
@@ -81,7 +84,7 @@ class FullnatSnatDataplane:
         if self._on_change is None:
             return
         try:
-            self._monitor = NftablesMonitor(self._namespace, table)
+            self._monitor = NftablesMonitor(self._namespace, table, *self._inner_tables())
         except (FeatureMissing, OSError):
             return  # the next reading finds the changes
         asyncio.get_running_loop().add_reader(self._monitor, self._on_notification)
@@ -91,7 +94,7 @@ class FullnatSnatDataplane:
             self._on_change()
 
     async def close(self) -> None:
-        await self._ipvs.close()
+        await self._inner.close()
         if self._monitor is not None:
             asyncio.get_running_loop().remove_reader(self._monitor)
             self._monitor.close()
@@ -104,7 +107,7 @@ class FullnatSnatDataplane:
 
     async def read(self) -> Table:
         async with self._lock:
-            table = await self._ipvs.read()
+            table = await self._inner.read()
             if self.in_kernel:
                 return table
             self._contents = await self._read_contents()
@@ -134,10 +137,10 @@ class FullnatSnatDataplane:
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         if self.in_kernel:
-            return await self._ipvs.apply(steps)
+            return await self._inner.apply(steps)
         refusals: list[StepError] = []
         async with self._lock:
-            for batch in _batches(steps):
+            for batch in _batches(steps, self.batch_size):
                 refusals += await self._apply_batch(batch)
         return refusals
 
@@ -150,7 +153,7 @@ class FullnatSnatDataplane:
             if isinstance(step, DeleteService) and step.key in self._contents.services
         }
         refusals = await self._change_local(local)
-        refusals += await self._ipvs.apply([step for step in steps if not isinstance(step, LocalStep)])
+        refusals += await self._inner.apply([step for step in steps if not isinstance(step, LocalStep)])
         await self._remove_pools(deleted)
         self._remember_fullnat(steps)
         return refusals
@@ -206,9 +209,10 @@ class FullnatSnatDataplane:
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         pools = {key.family: entry.local_addresses for key, entry in table.items() if entry.local_addresses}
+        lacking = await self._inner.unmet_requirements(table)
         if self.in_kernel or not pools:
-            return []
-        lacking = self._sysctls.unmet_requirements(pools.keys())
+            return lacking
+        lacking += self._sysctls.unmet_requirements(pools.keys())
         async with self._lock:
             try:
                 await self._opened().check(pools)
@@ -219,7 +223,7 @@ class FullnatSnatDataplane:
     async def flush(self) -> None:
         async with self._lock:
             self._fullnat_services.clear()
-            await self._ipvs.flush()
+            await self._inner.flush()
             if self._contents.services or self._contents.whole:
                 self._opened().remove()
                 self._contents = Contents()
@@ -228,26 +232,40 @@ class FullnatSnatDataplane:
     # ------------------------------------------------------------ the same as in IPVS
 
     async def counters(self) -> dict[ServiceKey, ServiceCounters]:
-        return await self._ipvs.counters()
+        return await self._inner.counters()
 
     async def timeouts(self) -> LvsTimeouts:
-        return await self._ipvs.timeouts()
+        return await self._inner.timeouts()
 
     async def set_timeouts(self, timeouts: LvsTimeouts) -> None:
-        await self._ipvs.set_timeouts(timeouts)
+        await self._inner.set_timeouts(timeouts)
 
     async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self._ipvs.start_sync_daemon(daemon, master=master)
+        await self._inner.start_sync_daemon(daemon, master=master)
 
     async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self._ipvs.stop_sync_daemon(daemon, master=master)
+        await self._inner.stop_sync_daemon(daemon, master=master)
 
 
-def _batches(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
-    """Yield about BATCH_SIZE steps at a time. Consecutive steps on one service stay together."""
+class FullnatSnatDataplane(SnatDataplane):
+    """A Dataplane. `namespace` is the network namespace (None: that of this process)."""
+
+    name = "ipvs"
+
+    def __init__(self, *, namespace: str | None = None) -> None:
+        self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
+        super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
+
+    @property
+    def in_kernel(self) -> bool:
+        return self._ipvs.flavour.local_addresses
+
+
+def _batches(steps: Sequence[Step], size: int) -> Iterator[Sequence[Step]]:
+    """Yield about `size` steps at a time. Consecutive steps on one service stay together."""
     start = 0
-    for at in range(BATCH_SIZE, len(steps)):
-        if at - start >= BATCH_SIZE and service_of(steps[at]) != service_of(steps[at - 1]):
+    for at in range(size, len(steps)):
+        if at - start >= size and service_of(steps[at]) != service_of(steps[at - 1]):
             yield steps[start:at]
             start = at
     if start < len(steps):

@@ -31,6 +31,7 @@ class Contents:
     whole: bool = False
     services: dict[ServiceKey, str] = field(default_factory=dict)  # to the name of its pool
     snat_pools: dict[str, tuple[Address, ...]] = field(default_factory=dict)
+    any_port_maps: frozenset[str] = frozenset()
 
     def addresses(self, key: ServiceKey) -> tuple[Address, ...]:
         """Return the local addresses of a service."""
@@ -62,14 +63,18 @@ class SnatTable(NfTables):
         contents = Contents()
         rules = [wire.decode_rule(body) for body in self._dump(wire.dump_rules())]
         source = [map_used for chain, map_used in rules if chain == wire.SOURCE]
-        contents.whole = sorted(source) == sorted(wire.MAPS)
+        contents.any_port_maps = frozenset(wire.ANY_PORT_MAPS.keys() & source)
+        contents.whole = sorted(source) == sorted((*wire.MAPS, *contents.any_port_maps))
         if not contents.whole:
             return contents
         time_slice = TimeSlice()
-        for name in wire.MAPS:
+        for name in source:
             for body in self._dump(wire.dump_elements(name)):
                 for element in wire.decode_elements(body):
-                    contents.services[wire.decode_key(name, element.key)] = element.chain
+                    key = wire.decode_key(name, element.key)
+                    if wire.map_name(key) != name:  # port 0 in a map of ports matches no packet
+                        return Contents()
+                    contents.services[key] = element.chain
                 await time_slice.checkpoint()
         for chain, map_used in rules:
             if wire.is_pool(chain):
@@ -97,7 +102,7 @@ class SnatTable(NfTables):
         if not before.whole:
             self._create(wire.rebuild())
             before = Contents(whole=True)
-        after = Contents(True, dict(before.services), dict(before.snat_pools))
+        after = Contents(True, dict(before.services), dict(before.snat_pools), before.any_port_maps)
         self.transact(_encode_changes(after, desired))
         if not after.services:
             self.remove()
@@ -146,6 +151,9 @@ def _encode_changes(after: Contents, desired: Mapping[ServiceKey, tuple[Address,
     for target, items in removed.items():
         messages += wire.change_elements(wire.DELETE_ELEMENT, target, items)
     for target, items in added.items():
+        if target in wire.ANY_PORT_MAPS and target not in after.any_port_maps:
+            messages += wire.new_any_port_map(target)
+            after.any_port_maps |= {target}
         messages += wire.change_elements(wire.NEW_ELEMENT, target, items)
     return messages + _drop_unused(after)
 

@@ -39,13 +39,14 @@ def dotted(name: str) -> str:
 class FullnatSysctls:
     """The settings of one network namespace (None: that of this process)."""
 
-    def __init__(self, namespace: str | None) -> None:
+    def __init__(self, namespace: str | None, *, with_ipvs: bool = True) -> None:
+        self._with_ipvs = with_ipvs
         self._namespace = namespace
         self._enabled_tracking = False
 
     def prepare(self, families: Collection[Family]) -> dict[Family, Refusal]:
         """Set what is ours to set, and return what these families still lack."""
-        refusal = self.enable_tracking() if families else None
+        refusal = self.enable_tracking() if families and self._with_ipvs else None
         if refusal is not None:
             return dict.fromkeys(families, refusal)
         return {
@@ -56,7 +57,7 @@ class FullnatSysctls:
 
     def unmet_requirements(self, families: Collection[Family]) -> list[str]:
         """Return what these families lack that we do not set. Nothing is changed."""
-        if families and not self._read(CONNTRACK):
+        if families and self._with_ipvs and not self._read(CONNTRACK):
             return [NO_CONNTRACK]
         return [
             _hint(FORWARDING[family]) for family in sorted(families) if self._read(FORWARDING[family]) == "0"

@@ -32,6 +32,7 @@ SCTP_STATES = (
 )  # fmt: skip
 STATES = {int(Protocol.TCP): TCP_STATES, int(Protocol.SCTP): SCTP_STATES}
 SEEN_REPLY, ASSURED = 1 << 1, 1 << 2  # IPS_... of nf_conntrack_common.h
+OFFLOADED = 1 << 14  # to a flowtable
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
 _STATUS, _PROTOINFO, _TIMEOUT = 3, 4, 7
@@ -67,9 +68,9 @@ def dump_request(family: Family | None, sequence: int) -> bytes:
     return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family=family or 0, sequence=sequence)
 
 
-def decode(raw: memoryview | bytes, start: int) -> Flow | None:
-    """Return the entry at `start` (after the nfgenmsg), or None if its destination was not translated or its
-    protocol is not TCP, UDP or SCTP. Raises WireError."""
+def decode(raw: memoryview | bytes, start: int, *, untranslated: bool = False) -> Flow | None:
+    """Return the entry at `start` (after the nfgenmsg), or None if its destination was not translated (unless
+    `untranslated`) or its protocol is not TCP, UDP or SCTP. Raises WireError."""
     try:
         length = _HEAD.unpack_from(raw, start)[0]
         layout = _TUPLES.get(length)
@@ -79,7 +80,7 @@ def decode(raw: memoryview | bytes, start: int) -> Flow | None:
     except struct.error as error:
         raise WireError("a conntrack entry is cut short") from error
     client, virtual, protocol, client_port, virtual_port, server, local, _, server_port, local_port = ends
-    if (server == virtual and server_port == virtual_port) or protocol not in _PROTOCOLS:
+    if (server == virtual and server_port == virtual_port and not untranslated) or protocol not in _PROTOCOLS:
         return None
     return Flow(
         protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port
@@ -93,6 +94,8 @@ def decode_state(raw: memoryview | bytes, start: int, end: int, protocol: int) -
     names = STATES.get(protocol)
     if names is None:
         return "ANSWERED" if status & SEEN_REPLY else "UNANSWERED", timeout
+    if status & OFFLOADED and not timeout:  # some kernels report neither
+        return "ESTABLISHED", timeout
     return names[state] if state < len(names) else "NONE", timeout
 
 

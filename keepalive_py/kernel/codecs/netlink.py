@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.errors import WireError
@@ -99,6 +99,17 @@ def with_sequence(message: bytes, sequence: int, flags: int = 0) -> bytes:
     """Return a message with this sequence number, and with these flags in addition to its own."""
     length, kind, own_flags, _sequence, port = HEADER.unpack_from(message)
     return HEADER.pack(length, kind, own_flags | flags, sequence, port) + message[HEADER.size :]
+
+
+def filter_out_ports(ports: Sequence[int]) -> list[tuple[int, int, int, int]]:
+    """Return a classic BPF program that drops the notifications which these sockets have caused."""
+    loaded = [int.from_bytes(port.to_bytes(4, _ORDER), "big") for port in ports]
+    return [
+        (0x20, 0, 0, HEADER.size - 4),  # ld [k]
+        *((0x15, len(ports) - index, 0, port) for index, port in enumerate(loaded)),  # jeq k, drop
+        (0x06, 0, 0, 0xFFFFFFFF),  # pass
+        (0x06, 0, 0, 0),  # drop
+    ]
 
 
 def messages(datagram: memoryview) -> Iterator[Message]:

@@ -36,6 +36,8 @@ from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 TABLE = "keepalive_py"
+SERVICES_TABLE = "keepalive_py_services"  # of the nftables dataplane
+ANY_PORT = "_any"  # ends the name of a map for services with port 0
 SOURCE = "source"  # the chain at postrouting
 
 GROUP = 7  # NFNLGRP_NFTABLES: notifications of all changes
@@ -82,7 +84,7 @@ def is_pool(name: str) -> bool:
 
 def map_name(key: ServiceKey) -> str:
     """Return the map that has the service."""
-    return _map(key.family, key.protocol)
+    return _map(key.family, key.protocol) + (ANY_PORT if key.endpoint and not key.endpoint.port else "")
 
 
 def _map(family: Family, protocol: Protocol | None) -> str:
@@ -92,18 +94,22 @@ def _map(family: Family, protocol: Protocol | None) -> str:
 MAPS: dict[str, tuple[Family, Protocol | None]] = {
     _map(family, protocol): (family, protocol) for family in Family for protocol in (*Protocol, None)
 }
+# Each is added with its first service.
+ANY_PORT_MAPS = {name + ANY_PORT: kind for name, kind in MAPS.items() if kind[1] is not None}
 
 
 def encode_key(key: ServiceKey) -> bytes:
     """Encode a service as key of its map. Every part is padded to four bytes."""
     if key.endpoint is None:
         return struct.pack("=I", key.fwmark)
-    return key.endpoint.address.packed + struct.pack(">H2x", key.endpoint.port)
+    port = key.endpoint.port
+    return key.endpoint.address.packed + (struct.pack(">H2x", port) if port else b"")
 
 
 def decode_key(target: str, raw: bytes) -> ServiceKey:
     """Decode the key of an element in the map `target`. Raises WireError."""
-    family, protocol = MAPS[target]
+    family, protocol = MAPS[target.removesuffix(ANY_PORT)]
+    raw += bytes(4) if target in ANY_PORT_MAPS else b""
     if len(raw) != (LENGTH[family] + 4 if protocol else 4):
         raise WireError(f"a key of {len(raw)} bytes in {target}")
     if protocol is None:
@@ -164,6 +170,11 @@ def number_messages(messages: Sequence[bytes], first: int) -> list[bytes]:
     ]
 
 
+def without_acknowledgement(item: bytes) -> bytes:
+    """Clear NLM_F_ACK: the answers to thousands of messages would not fit into the receive queue."""
+    return item[:6] + struct.pack("=H", struct.unpack_from("=H", item, 6)[0] & ~NLM_F_ACK) + item[8:]
+
+
 def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True) -> bytes:
     """Combine the messages into one transaction, which is applied completely or not at all. The kernel undoes
     a transaction without an end: so `nft --check` works."""
@@ -193,6 +204,16 @@ def skeleton() -> list[bytes]:
 
 
 RULES = len(MAPS)  # in the chain at postrouting
+
+
+def new_any_port_map(name: str) -> list[bytes]:
+    """Encode one of ANY_PORT_MAPS with its rule."""
+    family, protocol = ANY_PORT_MAPS[name]
+    *address, _port, _lookup = _match(family, protocol)
+    return [
+        _new_map(name, LENGTH[family], ADDRESS[family], VERDICT),
+        _rule(SOURCE, [*address, _goto_map(name)]),
+    ]
 
 
 def rebuild() -> list[bytes]:
@@ -340,11 +361,11 @@ def attributes(raw: bytes) -> Iterator[tuple[int, bytes]]:
         offset += (length + 3) & ~3
 
 
-def is_ours(body: bytes) -> bool:
+def is_ours(body: bytes, table: str = TABLE) -> bool:
     """Return whether a message is about our table or a part of it. Every message has the table as first
     attribute."""
     try:
-        return next(attributes(body), (0, b"")) == (1, TABLE.encode() + b"\0")
+        return next(attributes(body), (0, b"")) == (1, table.encode() + b"\0")
     except WireError:
         return False
 

@@ -32,7 +32,7 @@ from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.system.worker import WorkerProcess
 
 WORKER: Final = "keepalive_py.sessions.replication.worker"
-DATAPLANES: Final = frozenset({"ipvs"})
+DATAPLANES: Final = frozenset({"ipvs", "nftables"})
 TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 

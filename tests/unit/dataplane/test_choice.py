@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from contract.values import service
@@ -15,6 +16,7 @@ from keepalive_py.dataplane import choose, ipvs
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.ipvs_socket import IPVS
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.dataplane.nftables.dataplane import DestinationNat
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
 from keepalive_py.kernel import modules, namespaces, netlink
 from keepalive_py.kernel.generic_netlink import GenericNetlink, NetlinkError
@@ -36,7 +38,19 @@ async def test_auto_is_the_kernels_ipvs_where_it_opens(monkeypatch: pytest.Monke
     assert (await choose("auto", warn=pytest.fail)).name == "ipvs"
 
 
-async def test_auto_is_memory_with_a_warning_where_there_is_no_ipvs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_auto_is_nftables_where_there_is_no_ipvs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DestinationNat, "open", AsyncMock())
+    ipvs_that_raises(monkeypatch, FeatureMissing(IPVS, "a kernel with IPVS"))
+    warnings: list[str] = []
+    assert (await choose("auto", warn=warnings.append)).name == "nftables"
+    assert "using the nftables dataplane" in warnings[0]
+
+
+@pytest.mark.parametrize("error", [FeatureMissing("nf_tables", "a kernel"), KernelError("read", errno.EPERM)])
+async def test_auto_is_memory_with_a_warning_where_there_is_neither(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    monkeypatch.setattr(DestinationNat, "open", AsyncMock(side_effect=error))
     ipvs_that_raises(monkeypatch, FeatureMissing(IPVS, "a kernel with IPVS"))
     warnings: list[str] = []
     chosen = await choose("auto", warn=warnings.append)

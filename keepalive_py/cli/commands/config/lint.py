@@ -20,7 +20,7 @@ from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, text_of
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane import choose
+from keepalive_py.dataplane import choose, in_use
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, Table
 
@@ -77,7 +77,9 @@ def _services(args: argparse.Namespace) -> tuple[list[Found], list[Diagnostic]]:
 
 
 async def _read(namespace: str | None) -> Table:
-    dataplane = await choose("ipvs", namespace=namespace, warn=lambda text: print(text, file=sys.stderr))
+    dataplane = await choose(
+        in_use(namespace), namespace=namespace, warn=lambda text: print(text, file=sys.stderr)
+    )
     try:
         return await dataplane.read()
     finally:

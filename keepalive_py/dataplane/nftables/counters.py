@@ -1,0 +1,99 @@
+"""The statistics of the nftables dataplane, in the terms of IPVS."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from typing import Final
+
+from keepalive_py.dataplane.interface import Counters, ServiceCounters
+from keepalive_py.dataplane.nftables import flows, services
+from keepalive_py.dataplane.nftables.flows import Member
+from keepalive_py.dataplane.nftables.services import PlacedService
+from keepalive_py.kernel.codecs.nft_frame import kind_of
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.plan.table import ServiceKey, Table
+
+RATE_INTERVAL: Final = 2.0  # s that two readings are apart at least, if rates are computed from them
+QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
+SCAN_PAUSE: Final = 20  # times its duration
+ZEROS: Final = (0, 0, 0, 0, 0)
+
+# By the name of a kind and the key of a counter: connections, packets in and out, bytes in and out.
+Totals = dict[tuple[str, bytes], list[int]]
+
+
+class Statistics:
+    """`read` blocks, in the network namespace of the table."""
+
+    def __init__(self) -> None:
+        self._earlier: tuple[float, Totals] | None = None
+        self._rates: Totals = {}
+        self._connections = Counter[tuple[Member, bool]]()
+        self._scan_due = 0.0
+        self._scanned: Table = {}
+
+    def read(self, kernel: NamedTable, placed: list[PlacedService]) -> dict[ServiceKey, ServiceCounters]:
+        table = {each.entry.service.key: each.entry for each in placed}
+        totals = _read_totals(kernel, table)
+        self._update_rates(totals)
+        self._scan(table)
+        return {each.entry.service.key: self._of_service(kernel, each, totals) for each in placed}
+
+    def _scan(self, table: Table) -> None:
+        """Count the connections. A count from before a change is not used: a drain would end too early."""
+        if time.monotonic() < self._scan_due and table == self._scanned:
+            return
+        began = time.thread_time()
+        self._connections, self._scanned = flows.count(table), table
+        cost = time.thread_time() - began
+        self._scan_due = time.monotonic() + SCAN_PAUSE * cost if cost > QUICK_SCAN else 0.0
+
+    def _update_rates(self, totals: Totals) -> None:
+        now = time.monotonic()
+        then, before = self._earlier = self._earlier or (now, totals)
+        if now - then >= RATE_INTERVAL:
+            self._earlier = (now, totals)
+            self._rates = {
+                name: [
+                    round(max(0, new - old) / (now - then))
+                    for new, old in zip(values, before.get(name, ZEROS), strict=True)
+                ]
+                for name, values in totals.items()
+            }
+
+    def _of_service(self, kernel: NamedTable, placed: PlacedService, totals: Totals) -> ServiceCounters:
+        service = placed.entry.service
+        key, kind = service.key, kind_of(service.key)
+        clients = Counter(
+            target
+            for with_port in (services.port_modes(placed.entry) if service.persistence_timeout else ())
+            for target, _ in kernel.elements(placed.clients_map(with_port=with_port)).values()
+        )
+
+        def counters(server: bytes, *connections: int) -> Counters:
+            name = (kind.name, kind.encode(key) + server)
+            return Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS), *connections)
+
+        destinations = {}
+        for endpoint in placed.entry.destinations:
+            target = services.target_of(key, endpoint)
+            active, inactive = (self._connections[(key, endpoint), state] for state in (True, False))
+            server = target if kind.with_port else endpoint.address.packed
+            destinations[endpoint] = counters(server, active, inactive, clients[target])
+        return ServiceCounters(counters(b""), destinations)
+
+
+def _read_totals(kernel: NamedTable, table: Table) -> Totals:
+    """Return the counters of each server, and of each service. These include its former servers."""
+    totals: Totals = defaultdict(lambda: list(ZEROS))
+    for kind in set(map(kind_of, table)):
+        for raw, (connections, _) in kernel.counters(kind.connections).items():
+            for name in (raw, raw[: kind.key_length]):
+                totals[kind.name, name][0] += connections
+        for raw, (packets, octets) in kernel.counters(kind.packets).items():
+            is_reply = bool(raw[-4])
+            for name in (raw[:-4], raw[: kind.key_length]):
+                totals[kind.name, name][1 + is_reply] += packets
+                totals[kind.name, name][3 + is_reply] += octets
+    return totals

@@ -1,0 +1,220 @@
+"""The nftables dataplane. Its work with the kernel is done in threads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import threading
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fullnat.snat import SnatDataplane
+from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls, read_sysctl
+from keepalive_py.dataplane.interface import ServiceCounters, StepError
+from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.dataplane.nftables import NAME, flows, support
+from keepalive_py.dataplane.nftables.counters import Statistics
+from keepalive_py.dataplane.nftables.table import ServiceTable
+from keepalive_py.dataplane.step_errors import service_of
+from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Protocol
+from keepalive_py.plan.diff import diff
+from keepalive_py.plan.steps import AddService, EditService, Step
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.switch_interval import short_switch_interval
+
+T = TypeVar("T")
+# The settings of conntrack for the fields of LvsTimeouts.
+TIMEOUTS: Final = {
+    "tcp": "net/netfilter/nf_conntrack_tcp_timeout_established",
+    "tcpfin": "net/netfilter/nf_conntrack_tcp_timeout_fin_wait",
+    "udp": "net/netfilter/nf_conntrack_udp_timeout_stream",
+}
+
+
+class NftablesDataplane(SnatDataplane):
+    """A Dataplane with NAT and FULLNAT. `namespace` is the network namespace (None: that of this process)."""
+
+    name = NAME
+    batch_size = 8192  # the kernel validates all services at each transaction that adds one
+
+    def __init__(self, *, namespace: str | None = None) -> None:
+        self._nat = DestinationNat(namespace)
+        super().__init__(self._nat, FullnatSysctls(namespace, with_ipvs=False), namespace)
+
+    def _inner_tables(self) -> Sequence[NfTables]:
+        return [self._nat.table]
+
+
+class DestinationNat:
+    """A Dataplane without local addresses."""
+
+    name = NAME
+    service_options = frozenset[str]()
+    supports_fwmarks = False
+
+    def __init__(self, namespace: str | None) -> None:
+        self._namespace = namespace
+        self._table: ServiceTable | None = None
+        self._table_lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        self._statistics = Statistics()
+        self._statistics_lock = threading.Lock()
+        # What `flows.delete_stale` has yet to get.
+        self._removed: set[flows.Member] = set()
+        self._added: set[ServiceKey] = set()
+        self._sweeping: asyncio.Task[None] | None = None
+
+    @property
+    def table(self) -> ServiceTable:
+        if self._table is None:
+            raise KernelError("use nf_tables", errno.EBADF, "the dataplane is not open")
+        return self._table
+
+    async def open(self) -> None:
+        self._table = ServiceTable(self._namespace)
+        try:
+            await self._with_table(ServiceTable.check)
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        if self._sweeping is not None:
+            await self._sweeping
+        if self._table is not None:
+            await self._with_table(ServiceTable.close)
+            self._table = None
+
+    def watch(self, changed: Callable[[], None]) -> None:
+        """Do nothing: SnatDataplane watches both tables."""
+
+    async def _with_table(self, work: Callable[[ServiceTable], T]) -> T:
+        def locked() -> T:
+            with self._table_lock:
+                return work(self.table)
+
+        with short_switch_interval():
+            return await asyncio.to_thread(locked)
+
+    async def _in_namespace(self, work: Callable[[], T]) -> T:
+        with short_switch_interval():
+            return await asyncio.to_thread(run_in, self._namespace, work)
+
+    # ------------------------------------------------------------ the table
+
+    async def read(self) -> Table:
+        self._start_sweep()
+        return await self._with_table(
+            lambda table: {key: placed.entry for key, placed in table.read().services.items()}
+        )
+
+    async def apply(self, steps: Sequence[Step]) -> list[StepError]:
+        refusals = await self._with_table(lambda table: self._apply(table, steps))
+        self._start_sweep()
+        return refusals
+
+    def _apply(self, table: ServiceTable, steps: Sequence[Step]) -> list[StepError]:
+        keys, known = dict.fromkeys(map(service_of, steps)), table.contents.services
+        before = {key: known[key].entry for key in keys if key in known}
+        after, refusals = _try_steps(before, steps)
+        errors = table.change({key: after.get(key) for key in keys})
+        for key in keys.keys() - errors.keys():
+            if key in before:
+                kept = after[key].destinations if key in after else {}
+                self._removed.update((key, each) for each in before[key].destinations if each not in kept)
+            elif key in after and key.protocol is Protocol.UDP:
+                self._added.add(key)
+        for index, step in enumerate(steps) if errors else ():
+            if error := errors.get(service_of(step)):
+                hint = f"needs {table.needs}" if error.errno == errno.ENOENT else error.hint
+                refusals.setdefault(index, StepError(step, error.errno, hint))
+        return [refusals[index] for index in sorted(refusals)]
+
+    async def unmet_requirements(self, table: Table) -> list[str]:
+        _, refusals = _try_steps({}, diff(table, {}))
+        causes = (each for each in refusals.values() if each.errno != errno.ESRCH)
+        return list(dict.fromkeys(f"{service_of(each.step)}: {each.hint}" for each in causes))
+
+    async def flush(self) -> None:
+        await self.apply(diff({}, await self.read()))
+        await self._with_table(ServiceTable.remove)
+
+    # ------------------------------------------------------------ connections
+
+    def _start_sweep(self) -> None:
+        """Delete stale connections in the background: a million take seconds to read."""
+        if (self._removed or self._added) and (self._sweeping is None or self._sweeping.done()):
+            self._sweeping = asyncio.get_running_loop().create_task(self._sweep(), name="stale connections")
+
+    async def _sweep(self) -> None:
+        with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again
+            while self._removed or self._added:
+                await self._in_namespace(self._sweep_once)
+
+    def _sweep_once(self) -> None:
+        with self._table_lock:
+            table = {key: placed.entry for key, placed in self.table.contents.services.items()}
+            removed, added, self._removed, self._added = self._removed, self._added, set(), set()
+        try:
+            flows.delete_stale(table, removed, added)
+        except (KeepaliveError, OSError):
+            with self._table_lock:
+                self._removed |= removed
+                self._added |= added
+            raise
+        if any(key not in table for key, _ in removed):
+            with self._table_lock:
+                self.table.prune_counters()
+
+    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+        placed = await self._with_table(lambda table: list(table.contents.services.values()))
+
+        def read() -> dict[ServiceKey, ServiceCounters]:
+            with self._statistics_lock, contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
+                return self._statistics.read(kernel, placed)
+
+        return await self._in_namespace(read) if placed else {}
+
+    # ------------------------------------------------------------ settings
+
+    async def timeouts(self) -> LvsTimeouts:
+        return await self._in_namespace(
+            lambda: LvsTimeouts(**{field: int(read_sysctl(name) or 0) for field, name in TIMEOUTS.items()})
+        )
+
+    async def set_timeouts(self, timeouts: LvsTimeouts) -> None:
+        def write() -> None:
+            for field, name in TIMEOUTS.items():
+                if seconds := getattr(timeouts, field):
+                    write_setting(f"/proc/sys/{name}", str(seconds))
+
+        await self._in_namespace(write)
+
+    async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
+        hint = "the nftables dataplane has none: use session_replication"
+        raise KernelError("start the sync daemon", errno.EOPNOTSUPP, hint)
+
+    async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
+        """Do nothing: none runs."""
+
+
+def _try_steps(before: Table, steps: Sequence[Step]) -> tuple[Table, dict[int, StepError]]:
+    """Return the services after the steps, and the refusals by the index of their step."""
+    model = MemoryDataplane(
+        schedulers=support.SCHEDULERS, engines=(), table=before, unsupported=support.destination_refusal
+    )
+    refusals: dict[int, StepError] = {}
+    for index, step in enumerate(steps):
+        if refusal := model.execute(step):
+            if isinstance(step, AddService | EditService) and refusal.errno == errno.ENOENT:
+                refusal = replace(refusal, hint=support.service_refusal(step.service))
+            refusals[index] = refusal
+    return model.table(), refusals

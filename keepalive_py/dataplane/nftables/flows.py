@@ -1,0 +1,84 @@
+"""The tracked connections of the services. The functions read the whole table of conntrack, and block."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from ipaddress import ip_address
+from typing import Final
+
+from keepalive_py.kernel.codecs import conntrack, conntrack_changes
+from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.sessions import kernel as sessions
+
+MAX_REQUESTS: Final = 500  # of one send
+
+Member = tuple[ServiceKey, Endpoint]  # a real server of a service
+Path = tuple[int, bytes, int, bytes, int]  # protocol, virtual address and port, server's address and port
+
+
+def _members(path: Path, marks: Iterable[ServiceKey]) -> list[Member]:
+    """Return the members to which a connection can belong, the most specific first. conntrack does not know
+    the mark of its packets."""
+    protocol, virtual, virtual_port, server, server_port = path
+    ends = [Endpoint(ip_address(virtual), port) for port in (virtual_port, 0)]
+    keys = [*(ServiceKey(end.family, Protocol(protocol), end) for end in ends), *marks]
+    ports = (server_port, 0) if server_port == virtual_port else (server_port,)
+    return [(key, Endpoint(ip_address(server), port)) for key in keys for port in ports]
+
+
+def _has(table: Table, member: Member) -> bool:
+    return member[0] in table and member[1] in table[member[0]].destinations
+
+
+def count(table: Table) -> Counter[tuple[Member, bool]]:
+    """Count the connections of each member, by whether they are active. As in IPVS, those of UDP never
+    are."""
+    paths = Counter(
+        ((each.protocol, each.virtual, each.virtual_port, each.server, each.server_port), each.state)
+        for family in Family
+        if any(key.family is family for key in table)
+        for each in sessions.tracked(family)
+    )
+    marks = [key for key in table if key.fwmark]
+    counts = Counter[tuple[Member, bool]]()
+    for (path, state), number in paths.items():
+        if member := next((each for each in _members(path, marks) if _has(table, each)), None):
+            counts[member, state == "ESTABLISHED"] += number
+    return counts
+
+
+def delete_stale(table: Table, removed: Collection[Member], added: Collection[ServiceKey]) -> None:
+    """Delete the connections of servers that were removed and are not in `table` again. Also delete the flows
+    of UDP that came before their service was added: they would stay untranslated while they have packets."""
+    marks = {key for key in (*table, *(key for key, _ in removed)) if key.fwmark}
+    addresses = {server.address.packed for _, server in removed}
+    addresses |= {key.endpoint.address.packed for key in added if key.endpoint}
+
+    def is_stale(path: Path) -> bool:
+        members = _members(path, marks)
+        if path[1:3] == path[3:]:
+            return any(key in added for key, _ in members)
+        owner = next((each for each in members if each in removed or _has(table, each)), None)
+        return owner is not None and not _has(table, owner)
+
+    verdicts: dict[Path, bool] = {}
+    stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)
+    for view in sessions.entries():
+        flow = conntrack.decode(view, 0, untranslated=True)
+        if flow is None or flow.server not in addresses:
+            continue
+        path = (flow.protocol, flow.virtual, flow.virtual_port, flow.server, flow.server_port)
+        if path not in verdicts:
+            verdicts[path] = is_stale(path)
+        if verdicts[path]:
+            size = len(flow.client)
+            stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))
+    with NetlinkSocket(NETLINK_NETFILTER) as channel:
+        for (size, _), ends in stale.items():
+            for start in range(0, len(ends), MAX_REQUESTS):
+                part = ends[start : start + MAX_REQUESTS]
+                channel.send(conntrack_changes.delete(b"".join(part), size, channel.reserve(len(part))))
+                channel.drain()  # the errors of connections that have ended meanwhile

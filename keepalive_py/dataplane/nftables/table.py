@@ -1,0 +1,192 @@
+"""Reads and changes the table of the services. The calls block, and must not interleave.
+
+All changes of one service are one transaction, so a client never meets a part of them.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator, Mapping
+from ipaddress import IPv4Address
+from itertools import count
+from typing import Final
+
+from keepalive_py.dataplane.nftables import services
+from keepalive_py.dataplane.nftables.reading import Contents, contents_of
+from keepalive_py.dataplane.nftables.services import PlacedService
+from keepalive_py.errors import FeatureMissing, KernelError
+from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
+from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Objects
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
+
+FEATURE: Final = "NAT by nftables"
+MAX_ATTEMPTS: Final = 3  # at what packets or the kernel change at the same time
+MAX_TRANSACTION_ELEMENTS: Final = 30_000
+NOTHING: Final = Objects()
+
+Change = tuple[ServiceKey, PlacedService | None]  # None: remove the service
+
+
+class ServiceTable(NamedTable):
+    needs = (
+        "Linux 5.10 with nf_tables (CONFIG_NF_TABLES_INET, CONFIG_NFT_NAT, CONFIG_NFT_CT, CONFIG_NFT_NUMGEN,"
+        " CONFIG_NFT_HASH, CONFIG_NFT_REJECT)"
+    )
+
+    def __init__(self, namespace: str | None = None) -> None:
+        super().__init__(SERVICES_TABLE, namespace)
+        self._contents = Contents()
+        self._is_read = False
+        self._generation = -1  # of the kernel, if no other socket has changed a table since the reading
+        self._free_numbers: Iterator[int] = count()
+
+    def check(self) -> None:
+        """Have the kernel check a table without creating it. Raises FeatureMissing, KernelError."""
+        key = ServiceKey(Family.INET, Protocol.TCP, Endpoint(IPv4Address(0), 1))
+        try:
+            if not self.exists():
+                self.transact(
+                    self._encode([(key, services.place(ServiceEntry(Service(key)), 0))]), commit=False
+                )
+        except KernelError as error:
+            if error.errno == errno.EPERM:
+                raise
+            raise FeatureMissing(FEATURE, self.needs) from error
+
+    @property
+    def contents(self) -> Contents:
+        """The last reading, with our changes since."""
+        return self._contents if self._is_read else self.read()
+
+    def read(self) -> Contents:
+        generation = self.generation()
+        if generation == self._generation:
+            return self._contents
+        contents = contents_of(self.listing())
+        # A dump can skip elements while the kernel resizes their set: damage counts when it is seen twice.
+        for _ in range(MAX_ATTEMPTS):
+            if (debris := contents.debris) == NOTHING:
+                break
+            if (contents := contents_of(self.listing())).debris == debris:
+                break
+        used = {placed.number for placed in contents.services.values()}
+        self._free_numbers = (number for number in count() if number not in used)
+        self._contents, self._generation, self._is_read = contents, generation, True
+        return contents
+
+    def remove(self) -> None:
+        super().remove()
+        self.read()
+
+    def change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
+        """Write or remove services, and return the errors of those that stay as they were. The table goes
+        with its last service."""
+        errors = self._change(entries)
+        if errors and self.generation() != self._generation:  # another program may have changed the table
+            self.read()
+            errors = self._change({key: entries[key] for key in errors})
+        if entries and not self.contents.services:
+            self.remove()
+        return errors
+
+    def _change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
+        errors: dict[ServiceKey, KernelError] = {}
+        batch: list[Change] = []
+        elements = 0
+        for key, entry in entries.items():
+            old, new = self.contents.services.get(key), None
+            if entry is not None:
+                new = services.place(entry, *(old[1:] if old else (next(self._free_numbers), 0)))
+            if either := new or old:
+                batch.append((key, new))
+                elements += either.slots
+            if elements >= MAX_TRANSACTION_ELEMENTS:
+                errors |= self._commit(batch)
+                batch, elements = [], 0
+        return errors | self._commit(batch) if batch else errors
+
+    def _commit(self, batch: list[Change]) -> dict[ServiceKey, KernelError]:
+        """Apply the changes. A batch that is refused is halved, so that the error stays with its service."""
+        contents = self._contents
+        try:
+            self._write(self._encode(batch))
+        except KernelError as error:
+            is_stale = error.errno != errno.EMSGSIZE and self.generation() != self._generation
+            if len(batch) == 1 or is_stale:
+                return {key: error for key, _ in batch}
+            return self._commit(batch[: len(batch) // 2]) | self._commit(batch[len(batch) // 2 :])
+        contents.kinds |= {kind_of(key) for key, _ in batch}
+        contents.debris = Objects()
+        left = []
+        for key, new in batch:
+            old = contents.services.pop(key, None)
+            if new is not None:
+                contents.services[key] = new
+                contents.group_sets.update(services.group_sets(new))
+                if old and new.entry.service.persistence_timeout and _targets(old) - _targets(new):
+                    left.append(new)
+        for placed in left:
+            self._forget_clients(placed)
+        return {}
+
+    def _encode(self, batch: list[Change]) -> list[bytes]:
+        contents, before, after = self._contents, Objects(), Objects()
+        if contents.kinds:
+            messages = list(self.codec.changes(contents.debris, NOTHING))
+            before.add(frame(contents.kinds))
+        else:
+            messages = self.codec.replacement()
+        after.add(frame(contents.kinds | {kind_of(key) for key, _ in batch}))
+        for key, new in batch:
+            if old := contents.services.get(key):
+                before.add(services.objects_of(old))
+            if new is not None:
+                after.add(services.objects_of(new))
+                shared = services.group_sets(new)
+                after.sets.update((name, shared[name]) for name in shared if name not in contents.group_sets)
+        return [*messages, *self.codec.changes(before, after)]
+
+    def _write(self, messages: list[bytes]) -> None:
+        try:
+            self.transact(messages)
+        except OSError as error:
+            hint = "raise net.core.wmem_max" if error.errno == errno.EMSGSIZE else ""
+            raise KernelError("change the nf_tables table", error.errno or errno.EIO, hint) from None
+        self._generation += bool(messages)
+
+    def _forget_clients(self, placed: PlacedService) -> None:
+        """Let the persistent clients of servers that left, or have weight 0, get another server."""
+        targets = _targets(placed)
+        for with_port in services.port_modes(placed.entry):
+            name = placed.clients_map(with_port=with_port)
+            for _ in range(MAX_ATTEMPTS):
+                stale = [item for item in self.elements(name).items() if item[1][0] not in targets]
+                if not stale:
+                    break
+                for start in range(0, len(stale), MAX_ELEMENTS):
+                    # They are added first, because the removal of one that has expired would fail.
+                    part = dict(stale[start : start + MAX_ELEMENTS])
+                    try:
+                        self._write(
+                            [*self.codec.add_elements(name, part), *self.codec.delete_elements(name, part)]
+                        )
+                    except KernelError as error:  # a client has expired, and has another server already
+                        if error.errno not in (errno.EBUSY, errno.EEXIST, errno.ENOENT):
+                            raise
+
+    def prune_counters(self) -> None:
+        """Delete the counters of services that were removed."""
+        for kind in self.contents.kinds:
+            kept = {kind.encode(key) for key in self.contents.services if kind_of(key) is kind}
+            for name in (kind.connections, kind.packets):
+                stale = [key for key in self.counters(name) if key[: kind.key_length] not in kept]
+                for message in self.codec.delete_elements(name, stale):
+                    self._write([message])
+
+
+def _targets(placed: PlacedService) -> set[bytes]:
+    key, destinations = placed.entry.service.key, placed.entry.destinations.values()
+    return {services.target_of(key, each.endpoint) for each in destinations if each.weight}

@@ -1,0 +1,160 @@
+"""The expressions of nf_tables rules. Pure.
+
+A rule is the concatenation of what these functions return. They use the registers as nft(8) does, so that it
+can list the rules, and load that list again.
+
+Standard: linux/netfilter/nf_tables.h.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import cache
+from typing import Final, NamedTuple
+
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.netlink import aligned, attribute
+from keepalive_py.kernel.codecs.nftables import REGISTER, expression, nest, number, text
+from keepalive_py.net import Family, Protocol
+
+NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
+ORIGINAL, REPLY = 0, 1  # directions of a connection
+JUMP: Final = -3 & 0xFFFFFFFF
+DATA_REGISTER: Final = REGISTER + 8  # behind a key of up to 32 bytes
+TYPE_DIRECTION: Final = 27  # of nft(8)
+STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
+SYN, RST, ACK = 0x02, 0x04, 0x10
+
+
+class Field(NamedTuple):
+    """A value of a packet or its connection: the expression that loads it, its length, its type in nft(8)."""
+
+    name: str
+    arguments: bytes
+    length: int
+    type: int = 0
+
+
+def _payload(base: int, offset: int, length: int, kind: int = 0) -> Field:
+    return Field("payload", number(2, base) + number(3, offset) + number(4, length), length, kind)
+
+
+def _tracked(key: int, direction: int, length: int, kind: int) -> Field:
+    return Field("ct", number(2, key) + attribute(3, bytes([direction])), length, kind)
+
+
+def _addresses(ipv4: int, ipv6: int, direction: int | None = None) -> dict[Family, Field]:
+    """Return an address in the IP header by its offsets, or one of a connection by its keys."""
+    return {
+        family: _payload(NETWORK_HEADER, where, nft.LENGTH[family], nft.ADDRESS[family])
+        if direction is None
+        else _tracked(where, direction, nft.LENGTH[family], nft.ADDRESS[family])
+        for family, where in ((Family.INET, ipv4), (Family.INET6, ipv6))
+    }
+
+
+SOURCE, DESTINATION = _addresses(12, 8), _addresses(16, 24)
+SOURCE_PORT, DESTINATION_PORT = (_payload(TRANSPORT_HEADER, offset, 2, nft.PORT) for offset in (0, 2))
+TCP_FLAGS: Final = _payload(TRANSPORT_HEADER, 13, 1)
+MARK: Final = Field("meta", number(2, nft.META_MARK), 4, nft.MARK)
+INPUT_INTERFACE: Final = Field("meta", number(2, 4), 4)
+# Of the connection, in whichever direction the packet goes.
+VIRTUAL, SERVER = _addresses(nft.CT_DST_IP, nft.CT_DST_IP6, ORIGINAL), _addresses(19, 21, REPLY)
+VIRTUAL_PORT: Final = _tracked(nft.CT_PROTO_DST, ORIGINAL, 2, nft.PORT)
+SERVER_PORT: Final = _tracked(11, REPLY, 2, nft.PORT)
+DIRECTION: Final = Field("ct", number(2, 1), 1, TYPE_DIRECTION)
+STATUS: Final = Field("ct", number(2, 2), 4)
+
+ACCEPT: Final = expression("immediate", number(1, 0), nest(2, nest(2, number(1, 1))))
+RESET: Final = expression("reject", number(1, 1))
+PORT_UNREACHABLE: Final = expression("reject", number(1, 2), attribute(2, b"\1"))
+
+
+def length_of(fields: tuple[Field, ...]) -> int:
+    return sum(aligned(field.length) for field in fields)
+
+
+@cache
+def load(*fields: Field, register: int = REGISTER) -> bytes:
+    """Load the concatenation of the fields, for the next expression."""
+    return b"".join(
+        expression(field.name, number(1, register + length_of(fields[:index]) // 4), field.arguments)
+        for index, field in enumerate(fields)
+    )
+
+
+@cache
+def only(family: Family, protocol: Protocol | None = None) -> bytes:
+    """Match the packets of a family, and of a protocol."""
+    transport = [] if protocol is None else nft.equals(nft.META_L4PROTO, protocol)
+    return b"".join([*nft.equals(nft.META_NFPROTO, nft.NFPROTO[family]), *transport])
+
+
+def mask(bits: bytes) -> bytes:
+    operands = nest(4, attribute(1, bits)) + nest(5, attribute(1, bytes(len(bits))))
+    return expression("bitwise", number(1, REGISTER), number(2, REGISTER), number(3, len(bits)), operands)
+
+
+def compare(value: bytes, *, equal: bool = True) -> bytes:
+    return expression("cmp", number(1, REGISTER), number(2, not equal), nest(3, attribute(1, value)))
+
+
+def has_bits(field: Field, bits: int) -> bytes:
+    """Match if a field of four bytes has one of these bits."""
+    return load(field) + mask(struct.pack("=I", bits)) + compare(bytes(4), equal=False)
+
+
+def tcp_flags(value: int, among: int, *, equal: bool = True) -> bytes:
+    return load(TCP_FLAGS) + mask(bytes([among])) + compare(bytes([value]), equal=equal)
+
+
+def is_in(name: str) -> bytes:
+    return expression("lookup", text(1, name), number(2, REGISTER))
+
+
+def look_up(name: str) -> bytes:
+    """Replace what was loaded by its value in a map. A miss ends the rule."""
+    return expression("lookup", text(1, name), number(2, REGISTER), number(3, REGISTER))
+
+
+def dispatch(name: str) -> bytes:
+    """Follow the verdict that a map has for what was loaded."""
+    return expression("lookup", text(1, name), number(2, REGISTER), number(3, 0))
+
+
+def jump(chain: str) -> bytes:
+    return expression("immediate", number(1, 0), nest(2, nest(2, number(1, JUMP), text(2, chain))))
+
+
+def next_number(modulus: int, offset: int) -> bytes:
+    """Load a counter that belongs to this rule."""
+    return expression("numgen", number(1, REGISTER), number(2, modulus), number(3, 0), number(4, offset))
+
+
+def hash_of(fields: tuple[Field, ...], modulus: int, offset: int) -> bytes:
+    """Load a hash. Its seed is fixed, so all nodes get the same."""
+    registers = number(1, REGISTER) + number(2, REGISTER) + number(3, length_of(fields))
+    return load(*fields) + expression("hash", registers, number(4, modulus), number(5, 1), number(6, offset))
+
+
+@cache
+def translate_destination(family: Family, *, with_port: bool) -> bytes:
+    port = number(5, REGISTER + nft.LENGTH[family] // 4) if with_port else b""
+    return expression("nat", number(1, 1), number(2, nft.NFPROTO[family]), number(3, REGISTER), port)
+
+
+def count_in(name: str) -> bytes:
+    """Count the packet in the element of a set that was loaded, which is added if necessary."""
+    return expression("dynset", text(1, name), number(3, 0), number(4, REGISTER), nest(7, text(1, "counter")))
+
+
+def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
+    """Add what was loaded to a map, or prolong its element."""
+    registers = number(4, REGISTER) + number(5, DATA_REGISTER)
+    timeout = attribute(6, struct.pack(">Q", seconds * 1000))
+    update = expression("dynset", text(1, name), number(3, 1), registers, timeout)
+    return load(*value, register=DATA_REGISTER) + update
+
+
+def offload_to(flowtable: str) -> bytes:
+    return expression("flow_offload", text(1, flowtable))

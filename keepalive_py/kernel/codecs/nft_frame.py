@@ -1,0 +1,152 @@
+"""The chains and sets that all services of the nftables dataplane share. Pure.
+
+    prerouting, output  -> balance   first packet: jump to the chain of the service, which picks a server
+    postrouting, input  -> opened    first packet, translated: count it, and remember a persistent client
+                        -> count     every packet
+
+Each kind of service that is in use has its sets, and its rules in these three chains.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from functools import cache, lru_cache
+from ipaddress import ip_address
+from typing import Final
+
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.nft_expressions import Field
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Hook, Objects, Set
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import ServiceKey
+
+BALANCE_PRIORITY: Final = -90  # after the operator's destination NAT, like IPVS
+OPENED_PRIORITY: Final = 80  # before source NAT, which ends all chains of NAT
+LOOPBACK: Final = struct.pack("=I", 1)  # index of the interface
+
+
+class Kind:
+    """Services of one family that are found in the same way: by firewall mark (no `protocol`), by address
+    and port, or by address alone.
+
+    `in_packet` and `in_connection` are the key of such a service before and after the translation."""
+
+    def __init__(self, family: Family, protocol: Protocol | None, with_port: bool) -> None:
+        self.family, self.protocol, self.with_port = family, protocol, with_port
+        self.protocols = tuple(Protocol) if protocol is None else (protocol,)
+        self.name = (protocol.name.lower() if protocol else "mark") + nft.DIGIT[family]
+        self.name += "_any" if protocol and not with_port else ""
+        parts = 1 + with_port
+        self.in_packet: tuple[Field, ...] = (rule.DESTINATION[family], rule.DESTINATION_PORT)[:parts]
+        self.in_connection: tuple[Field, ...] = (rule.VIRTUAL[family], rule.VIRTUAL_PORT)[:parts]
+        if protocol is None:
+            self.in_packet = self.in_connection = (rule.MARK,)
+        # Without a port of the service, clients may choose that of the server, and would fill the counters.
+        self.counted = self.in_connection + (rule.SERVER[family], rule.SERVER_PORT)[:parts]
+        self.key_length = rule.length_of(self.in_packet)
+        self.services, self.chains, self.fallback, self.persistent, self.connections, self.packets = (
+            f"{word}_{self.name}"
+            for word in ("services", "chains", "fallback", "persistent", "connections", "packets")
+        )
+
+    def encode(self, key: ServiceKey) -> bytes:
+        return nft.encode_key(key)
+
+    def decode(self, raw: bytes) -> ServiceKey:
+        """Raises ValueError, struct.error."""
+        if self.protocol is None:
+            return ServiceKey(self.family, fwmark=struct.unpack("=I", raw)[0])
+        return ServiceKey(self.family, self.protocol, decode_endpoint(raw, self.family))
+
+
+# In the order in which IPVS looks for a service.
+KINDS: Final = {
+    (family, protocol, with_port): Kind(family, protocol, with_port)
+    for protocols, with_port in (((None,), False), (tuple(Protocol), True), (tuple(Protocol), False))
+    for protocol in protocols
+    for family in Family
+}
+
+
+def has_port(key: ServiceKey) -> bool:
+    return key.endpoint is not None and key.endpoint.port != 0
+
+
+def kind_of(key: ServiceKey) -> Kind:
+    return KINDS[key.family, key.protocol, has_port(key)]
+
+
+def decode_endpoint(raw: bytes, family: Family) -> Endpoint:
+    """Decode an address, and the port behind it if there is one. Raises ValueError."""
+    length = nft.LENGTH[family]
+    return Endpoint(ip_address(raw[:length]), int.from_bytes(raw[length : length + 2]))
+
+
+@cache
+def target_fields(family: Family, *, with_port: bool) -> tuple[Field, ...]:
+    return (rule.DESTINATION[family], rule.DESTINATION_PORT)[: 1 + with_port]
+
+
+@lru_cache(maxsize=4)
+def frame(used: frozenset[Kind]) -> Objects:
+    kinds = [kind for kind in KINDS.values() if kind in used]
+    translated = rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
+    from_outside = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
+    balance, opened = rule.jump("balance"), translated + rule.jump("opened")
+    count = translated + rule.jump("count")
+    chains = {
+        "prerouting": Chain((balance,), Hook("nat", objects.PREROUTING, BALANCE_PRIORITY)),
+        "output": Chain((balance,), Hook("nat", objects.OUTPUT, BALANCE_PRIORITY)),
+        "postrouting": Chain((opened,), Hook("nat", objects.POSTROUTING, OPENED_PRIORITY)),
+        "input": Chain((opened,), Hook("nat", objects.INPUT, OPENED_PRIORITY)),
+        "count_postrouting": Chain((count,), Hook("filter", objects.POSTROUTING, OPENED_PRIORITY)),
+        "count_input": Chain((from_outside + count,), Hook("filter", objects.INPUT, OPENED_PRIORITY)),
+    }
+    for name, rules in (("balance", _balance), ("opened", _opened), ("count", _count)):
+        chains[name] = Chain(
+            tuple(
+                rule.only(kind.family, protocol) + rest
+                for kind in kinds
+                for protocol in kind.protocols
+                for rest in rules(kind, protocol)
+            )
+        )
+    return Objects(chains, {name: each for kind in kinds for name, each in _sets(kind)})
+
+
+def _sets(kind: Kind) -> Iterator[tuple[str, Set]]:
+    yield kind.services, Set(kind.in_packet)
+    yield kind.chains, Set(kind.in_packet, has_verdicts=True)
+    yield kind.persistent, Set(kind.in_packet, has_verdicts=True)
+    yield kind.connections, Set(kind.counted, flags=SET_DYNAMIC)
+    yield kind.packets, Set((*kind.counted, rule.DIRECTION), flags=SET_DYNAMIC)
+    if kind.with_port:
+        yield kind.fallback, Set(kind.in_packet, target_fields(kind.family, with_port=True))
+
+
+def _balance(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
+    key = rule.load(*kind.in_packet)
+    is_ours = key + rule.is_in(kind.services)
+    if protocol is Protocol.TCP:  # the connection was removed with its server, or has expired
+        yield rule.tcp_flags(rule.SYN, rule.SYN | rule.ACK, equal=False) + is_ours + rule.RESET
+    yield key + rule.dispatch(kind.chains)
+    if kind.with_port:
+        # After an empty slot the next one has a server, unless another processor has just taken it.
+        yield key + rule.dispatch(kind.chains)
+        yield key + rule.look_up(kind.fallback) + rule.translate_destination(kind.family, with_port=True)
+    yield is_ours + (rule.RESET if protocol is Protocol.TCP else rule.PORT_UNREACHABLE)
+
+
+def _opened(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
+    key = rule.load(*kind.in_connection)
+    yield key + rule.dispatch(kind.persistent)
+    count = rule.load(*kind.counted) + rule.count_in(kind.connections)
+    yield key + rule.is_in(kind.services) + count + rule.ACCEPT
+
+
+def _count(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
+    count = rule.load(*kind.counted, rule.DIRECTION) + rule.count_in(kind.packets)
+    yield rule.load(*kind.in_connection) + rule.is_in(kind.services) + count + rule.ACCEPT

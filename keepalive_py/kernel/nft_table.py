@@ -1,0 +1,97 @@
+"""One nf_tables table of ours, read as the values of `kernel.codecs.nft_objects`. The calls block."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.netlink import NLM_F_ACK
+from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, TableCodec
+from keepalive_py.kernel.nft_socket import NfTables
+
+
+@dataclass(slots=True)
+class Listing:
+    """The content of a table: the digests of the rules of each chain, and the elements of each set that
+    packets do not fill. `is_active`: the table exists, is not dormant, and no chain has the policy `drop`."""
+
+    is_active: bool = False
+    chains: dict[str, list[str]] = field(default_factory=dict)
+    sets: dict[str, Elements] = field(default_factory=dict)
+
+    def has(self, part: Objects) -> bool:
+        return (
+            self.is_active
+            and all(
+                self.chains.get(name) == [objects.digest(rule) for rule in chain.rules]
+                for name, chain in part.chains.items()
+            )
+            and part.sets.keys() <= self.sets.keys()
+            and all(each.items() <= self.sets.get(name, {}).items() for name, each in part.elements.items())
+        )
+
+    def remove(self, part: Objects) -> None:
+        """Take out a part that the listing has."""
+        for name, elements in part.elements.items():
+            for key in elements:
+                del self.sets[name][key]
+        for name in part.chains:
+            del self.chains[name]
+        for name in part.sets:
+            del self.sets[name]
+
+
+class NamedTable(NfTables):
+    """The methods raise KernelError, WireError and OSError."""
+
+    def __init__(self, name: str, namespace: str | None = None) -> None:
+        super().__init__(namespace)
+        self.name = name
+        self.codec = TableCodec(name)
+
+    def generation(self) -> int:
+        """Return the number that the kernel raises with each transaction, on whichever table."""
+        (body,) = self._dump(nft.message(objects.GET_GENERATION, NLM_F_ACK, b""))
+        return int.from_bytes(dict(nft.attributes(body))[1])
+
+    def remove(self) -> None:
+        if self.exists():
+            self.transact(self.codec.deletion())
+
+    def listing(self) -> Listing:
+        tables = self.describe(nft.GET_TABLE)
+        found = Listing(any(not int.from_bytes(table[2]) & objects.TABLE_DORMANT for table in tables))
+        if not found.is_active:
+            return found
+        for chain in self.describe(nft.GET_CHAIN):
+            found.chains[nft.text_of(chain[3])] = []
+            found.is_active &= chain.get(5) != bytes(4)
+        for rule in self.describe(nft.GET_RULE):
+            found.chains.setdefault(nft.text_of(rule[2]), []).append(objects.decode_comment(rule.get(7, b"")))
+        for each in self.describe(nft.GET_SET):
+            name, flags = nft.text_of(each[2]), int.from_bytes(each.get(3, b""))
+            if not flags & nft.SET_ANONYMOUS:
+                found.sets[name] = {} if flags & objects.SET_DYNAMIC else self.elements(name)
+        return found
+
+    def describe(self, kind: int) -> Iterator[dict[int, bytes]]:
+        """Yield the attributes of each object of one kind, such as GET_CHAIN."""
+        for body in self._dump(self.codec.dump(kind)):
+            if nft.is_ours(body, self.name):
+                yield dict(nft.attributes(body))
+
+    def elements(self, name: str) -> Elements:
+        elements: Elements = {}
+        for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name)):
+            elements.update(objects.decode_elements(body))
+        return elements
+
+    def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
+        """Return the packets and bytes of each element of a set."""
+        return {
+            key: (packets, octets)
+            for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name))
+            for key, packets, octets in objects.decode_counters(body)
+        }

@@ -1,0 +1,64 @@
+"""Schedulers as tables of slots, for a dataplane that can only count, hash and look up. Pure.
+
+The results are indexes into the weights, which are all above 0.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import heapq
+import math
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import islice
+from typing import Final
+
+MAX_ROUND: Final = 1024  # turns; finer weights are rounded
+TURNS_PER_SERVER: Final = 4  # on average, in a pool that is too large for MAX_ROUND
+
+
+@lru_cache(maxsize=256)
+def round_of(weights: tuple[int, ...]) -> tuple[int, ...]:
+    """Return one round of weighted round robin, with the turns of each server spread evenly."""
+    divisor, total = math.gcd(*weights), sum(weights)
+    limit = max(MAX_ROUND, TURNS_PER_SERVER * len(weights))
+    if total <= limit * divisor:
+        turns = [weight // divisor for weight in weights]
+    else:
+        turns = [max(1, round(weight * (limit - len(weights)) / total)) for weight in weights]
+    return tuple(islice(_take_turns(turns, 0.5), sum(turns)))
+
+
+@lru_cache(maxsize=256)
+def spread(turns: tuple[int, ...], size: int) -> tuple[tuple[int, int], ...]:
+    """Repeat a round as often as it fits into `size` slots, and return the slots with their servers. No two
+    empty slots are neighbours, so the next slot after a miss has a server."""
+    filled = turns * (size // len(turns)) if turns else ()
+    return tuple((turn * size // len(filled), server) for turn, server in enumerate(filled))
+
+
+@lru_cache(maxsize=16)
+def maglev(names: tuple[bytes, ...], weights: tuple[int, ...], size: int) -> tuple[tuple[int, int], ...]:
+    """Return all slots with their servers, by Maglev hashing (Eisenbud et al., NSDI 2016). `size` is a prime.
+
+    The order of the servers has no effect. When one leaves, few slots of the others move."""
+    order = sorted(range(len(names)), key=names.__getitem__)
+    digests = [hashlib.sha256(name).digest() for name in names]
+    positions = [int.from_bytes(digest[:8]) % size for digest in digests]
+    strides = [int.from_bytes(digest[8:16]) % (size - 1) + 1 for digest in digests]
+    slots: dict[int, int] = {}
+    for turn in islice(_take_turns([weights[server] for server in order], 0), size):
+        server = order[turn]
+        while positions[server] in slots:
+            positions[server] = (positions[server] + strides[server]) % size
+        slots[positions[server]] = server
+    return tuple(slots.items())
+
+
+def _take_turns(weights: Sequence[int], first: float) -> Iterator[int]:
+    """Yield servers without end: turn n of a server is at the time (first + n) / weight."""
+    due = sorted((first / weight, server, first + 1) for server, weight in enumerate(weights))
+    while due:
+        _, server, turn = due[0]
+        yield server
+        heapq.heapreplace(due, (turn / weights[server], server, turn + 1))
