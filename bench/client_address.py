@@ -19,6 +19,8 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
 
+from isolated import isolate
+
 from keepalive_py.client_address.ebpf.inserter import InsertProgram
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.kernel.namespaces import run_in
@@ -118,4 +120,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    isolate()
     main()

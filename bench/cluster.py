@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import structlog
+from isolated import isolate
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from lab.etcd import Etcd  # noqa: E402
@@ -159,4 +160,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    isolate()
     main()

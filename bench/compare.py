@@ -33,6 +33,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from isolated import isolate
+
 from keepalive_py.cli.takeover.programs import children
 from keepalive_py.lab.namespace import Namespace
 
@@ -343,4 +345,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    isolate()
     sys.exit(main())

@@ -18,6 +18,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 
+from isolated import isolate
 from tables import Measurements, longest_delay, new_namespace, timed
 
 from keepalive_py.config.model import Forwarding
@@ -149,4 +150,5 @@ def main(services: int = 10_000, servers: int = 2, pools: int = 8, rounds: int =
 
 
 if __name__ == "__main__":
+    isolate()
     sys.exit(main(*map(int, sys.argv[1:])))

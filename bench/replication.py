@@ -31,6 +31,8 @@ from io import FileIO
 from pathlib import Path
 from typing import Final, Protocol
 
+from isolated import isolate
+
 from keepalive_py.config.blocks.session_replication import SessionReplication
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.lab.cluster import create_certificate
@@ -335,6 +337,7 @@ def measure(replication: Replication, seconds: float) -> None:
 
 
 if __name__ == "__main__":
+    isolate()
     os.sched_setaffinity(0, PROCESSORS[:1])
     for each in (Conntrackd(), Ours()):
         measure(each, float(sys.argv[1]) if len(sys.argv) > 1 else 10.0)

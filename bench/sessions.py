@@ -21,6 +21,8 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from pathlib import Path
 
+from isolated import isolate
+
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.lab.namespace import Namespace, link
@@ -129,4 +131,5 @@ def main(count: int = 100_000, rounds: int = 3) -> int:
 
 
 if __name__ == "__main__":
+    isolate()
     sys.exit(main(*map(int, sys.argv[1:])))

@@ -19,6 +19,8 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 
+from isolated import isolate
+
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -189,4 +191,5 @@ def main(services: int = 1000, servers: int = 10, rounds: int = 3) -> int:
 
 
 if __name__ == "__main__":
+    isolate()
     sys.exit(main(*map(int, sys.argv[1:])))

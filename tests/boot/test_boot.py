@@ -11,9 +11,6 @@ import pytest
 
 KERNEL = Path(__file__).resolve().parents[1] / "kernel"
 BOOT = KERNEL / "boot"
-pytestmark = pytest.mark.skipif(
-    os.environ.get("KEEPALIVE_WITHOUT_KERNEL") == "1", reason="KEEPALIVE_WITHOUT_KERNEL=1"
-)
 
 
 def boot(*command: str, cwd: Path | None = None, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -38,7 +35,9 @@ def test_a_command_that_does_not_exist_is_127() -> None:
 
 
 def test_the_command_is_root_in_another_kernel_with_our_files() -> None:
-    done = boot("sh", "-c", "id -u; uname -r; cat /proc/net/ip_vs | head -1; ls boot", cwd=KERNEL)
+    done = boot(
+        "sh", "-c", "id -u; uname -r; modprobe -q ip_vs; head -1 /proc/net/ip_vs; ls boot", cwd=KERNEL
+    )
     uid, release, version, file = done.stdout.splitlines()
     assert (uid, file) == ("0", "boot")
     assert release != os.uname().release

@@ -8,12 +8,12 @@ differences.toml, line by line, with the reason.
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from lab import compare
+from lab import compare, stalls
 from lab.daemons import Daemon, Keepalived, PreloadedKeepalivePy
 from lab.needs import lacking
 from lab.preload import Preload
@@ -29,7 +29,7 @@ INTENDED = compare.load_intended(HERE / "differences.toml")
 LACKING = lacking("keepalived", "ipvsadm", "ip", "openssl")
 
 Both = tuple[Future[list[Record]], Future[list[Record]]]
-Runs = tuple[dict[str, Both], Callable[[Scenario], Both]]
+Runs = dict[str, Both]
 
 
 def keepalived(namespace: Namespace, directory: Path, options: tuple[str, ...]) -> Daemon:
@@ -50,11 +50,11 @@ def runs(request: pytest.FixtureRequest) -> Iterator[Runs]:
 
         def start(scenario: Scenario) -> Both:
             return (
-                pool.submit(run_scenario, scenario, keepalived, tls),
-                pool.submit(run_scenario, scenario, ours, tls),
+                stalls.submit(pool, run_scenario, scenario, keepalived, tls),
+                stalls.submit(pool, run_scenario, scenario, ours, tls),
             )
 
-        yield {scenario.id: start(scenario) for scenario in _selected(request)}, start
+        yield {scenario.id: start(scenario) for scenario in _selected(request)}
         pool.shutdown(cancel_futures=True)
     preload.close()
 
@@ -69,18 +69,12 @@ def _selected(request: pytest.FixtureRequest) -> list[Scenario]:
 @pytest.mark.skipif(bool(LACKING), reason=LACKING)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_keepalive_py_does_what_keepalived_does(scenario: str, runs: Runs) -> None:
-    started, start = runs
-
-    report = _compare(scenario, started[scenario])
-    if report:
-        # Many runs share one slow CPU, so events may fall into another step: a difference counts if it occurs
-        # a second time.
-        report = _compare(scenario, start(SCENARIOS[scenario]))
+    report = _compare(scenario, runs[scenario])
     assert not report, report
 
 
 def _compare(scenario: str, both: Both) -> str:
-    keepalived_records, our_records = (run.result() for run in both)
+    keepalived_records, our_records = stalls.results(*both)
     differences = compare.differences(scenario, keepalived_records, our_records)
     return compare.report(differences, [each for each in INTENDED if each.scenario == scenario])
 

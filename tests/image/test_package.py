@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from isolation import for_download
 
 ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
@@ -59,7 +60,9 @@ DEMO, BUILD, CONFIGURE, PREPARE, START, REAL_SERVER, REPLACE = readme_blocks()
 def machine(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The bare system: `root` is a tree with a clone of this repository, `disk` is without it."""
     directory = tmp_path_factory.mktemp("machine")
-    subprocess.run([HERE / "build-image", directory, "python3", "keepalived"], check=True, timeout=900)
+    subprocess.run(
+        [*for_download(), HERE / "build-image", directory, "python3", "keepalived"], check=True, timeout=900
+    )
     for source, target in NETWORK_FILES.items():
         if Path(source).exists():
             (directory / "root" / target[1:]).write_bytes(Path(source).read_bytes())
@@ -72,7 +75,7 @@ def run_in_tree(machine: Path, commands: str) -> str:
     """Run commands of the README in the clone and return their output."""
     shell = ("bash", "-ec", CHROOT, machine / "root", commands)
     done = subprocess.run(
-        ["unshare", "--mount", "--pid", "--fork", "--kill-child", *shell],
+        [*for_download(), "unshare", "--mount", "--pid", "--fork", "--kill-child", *shell],
         env=ENVIRONMENT,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1500, check=False,
     )  # fmt: skip

@@ -11,9 +11,6 @@ from pathlib import Path
 
 import pytest
 
-HERE = Path(__file__).parent
-LEFT_OUT = pytest.StashKey[int]()
-
 
 def lacking() -> list[str]:
     """What this machine lacks to run these tests."""
@@ -28,30 +25,6 @@ def lacking() -> list[str]:
     ):
         found.append("a kernel with IPVS")
     return found
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if os.environ.get("KEEPALIVE_WITHOUT_KERNEL") != "1" or not lacking():
-        return
-    mine = [item for item in items if HERE in item.path.parents]
-    items[:] = [item for item in items if item not in mine]
-    config.hook.pytest_deselected(items=mine)
-    config.stash[LEFT_OUT] = len(mine)
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    count = config.stash.get(LEFT_OUT, 0)
-    if count:
-        terminalreporter.section("tests on a real kernel")
-        terminalreporter.write_line(
-            f"{count} tests left out (KEEPALIVE_WITHOUT_KERNEL=1); they need {' and '.join(lacking())}"
-        )
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Nothing left to run is what was asked for."""
-    if session.config.stash.get(LEFT_OUT, 0) and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
-        session.exitstatus = pytest.ExitCode.OK
 
 
 @pytest.fixture(autouse=True, scope="session")

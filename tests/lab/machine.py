@@ -19,6 +19,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from isolation import for_download
+
 TESTS: Final = Path(__file__).resolve().parents[1]
 ROOT: Final = TESTS.parent
 PACKAGE: Final = ROOT / "keepalive_py"
@@ -170,7 +172,11 @@ class Kernel:
 def debian_kernel(*series: str) -> Kernel:
     """Fetch the kernel whose headers are installed, or the first of the series that Debian still has."""
     done = subprocess.run(
-        [TESTS / "vm/fetch-kernel", *series], stdout=subprocess.PIPE, text=True, check=True, timeout=300
+        [*for_download(), TESTS / "vm/fetch-kernel", *series],
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+        timeout=300,
     )
     return Kernel(Path(done.stdout.strip()))
 

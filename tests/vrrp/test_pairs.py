@@ -15,6 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from lab import stalls
 from lab.daemons import Daemon, Keepalived, PreloadedKeepalivePy
 from lab.preload import Preload
 from lab.vrrp_pair import Pair, Record
@@ -82,7 +83,7 @@ class Runs:
 
     def start(self, name: str, pair: str) -> Future[Result]:
         directory = self._directory() / "nodes"
-        future = self._pool.submit(run, directory, SCENARIOS[name], pair, self._preload)
+        future = stalls.submit(self._pool, run, directory, SCENARIOS[name], pair, self._preload)
         self._known[name, pair] = future
         return future
 
@@ -109,9 +110,6 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.parametrize(("name", "pair"), CASES)
 def test_a_pair_does_what_two_keepaliveds_do(name: str, pair: str, runs: Runs) -> None:
     differences = compare(runs.get(name, KEEPALIVEDS), runs.get(name, pair))
-    if differences:
-        # On a busy machine each daemon can take over by mistake: a difference counts if it occurs twice.
-        differences = compare(runs.start(name, KEEPALIVEDS), runs.start(name, pair))
     assert not differences, "\n".join(differences)
 
 
@@ -119,7 +117,7 @@ def test_a_pair_does_what_two_keepaliveds_do(name: str, pair: str, runs: Runs) -
 def test_a_mistake_in_a_reload_changes_nothing(name: str, pair: str, runs: Runs) -> None:
     """Keepalived ends, and leaves its address on both nodes."""
     for pair_of_daemons, expected in ((pair, (True, False)), (KEEPALIVEDS, (True, True))):
-        _, *records = runs.get(name, pair_of_daemons).result()[-1]
+        _, *records = stalls.results(runs.get(name, pair_of_daemons))[0][-1]
         found = tuple("10.0.0.100/24 eth0" in record.addresses for record in records)
         assert found == expected, f"{pair_of_daemons}: {records}"
 
@@ -128,7 +126,7 @@ def compare(expected: Future[Result], found: Future[Result]) -> list[str]:
     """Describe how the second run differs from the first."""
     return [
         f"after `{step}`, node {node}: {field} {describe_difference(ours, theirs)}"
-        for (step, *before), (_, *after) in zip(expected.result(), found.result(), strict=True)
+        for (step, *before), (_, *after) in zip(*stalls.results(expected, found), strict=True)
         for node, record, our_record in zip("ab", before, after, strict=True)
         for field, theirs, ours in zip(Record._fields, record, our_record, strict=True)
         if theirs != ours

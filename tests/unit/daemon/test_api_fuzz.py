@@ -23,7 +23,7 @@ from keepalive_py.control.resources import RESOURCES
 from keepalive_py.daemon.control_backend import ControlBackend
 
 DOCUMENT = document(RESOURCES)
-A, B = "10.1.0.1", "10.1.0.2"
+A, B = "127.1.0.1", "127.1.0.2"
 OPERATIONS = [
     (method, path, operation)
     for path, methods in DOCUMENT["paths"].items()
@@ -37,7 +37,7 @@ JSON = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=10), inner, max_size=3),
     max_leaves=6,
 )
-TELLING = ("10.1.0.1", "10.1.0.1:80", "10.0.0.1:80", "[10.0.0.1]:tcp:80", "10.9.9.9", "")
+TELLING = ("127.1.0.1", "127.1.0.1:80", "10.0.0.1:80", "[10.0.0.1]:tcp:80", "10.9.9.9", "")
 
 
 def values(schema: dict[str, Any]) -> st.SearchStrategy[Any]:
@@ -140,7 +140,9 @@ class Api:
 
 @pytest.fixture
 async def api(start: Start, tmp_path: Path) -> AsyncIterator[Api]:
-    rig = await start(virtual_server(A, B))
+    listener = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1")
+    target = f"connect_ip 127.0.0.1\n connect_port {listener.sockets[0].getsockname()[1]}\n"
+    rig = await start(virtual_server(A, B).replace("delay_loop", f"{target} delay_loop"))
     mistakes: list[str] = []
     configurations: Any = OneConfiguration()
     control = ControlSocket(
@@ -151,6 +153,7 @@ async def api(start: Start, tmp_path: Path) -> AsyncIterator[Api]:
     control.open(str(tmp_path / "control.sock"))
     yield Api(rig, control, mistakes)
     await control.close()
+    listener.close()
 
 
 def test_the_description_is_whole() -> None:
@@ -197,7 +200,7 @@ async def test_whatever_is_asked(api: Api) -> None:
         first = orders[0]
         query = urlencode({name: first[name] for name in ("server", "service") if first[name]})
         status, _ = await api.ask("DELETE", f"/v1/overrides?{query}", b"")
-        assert status == 200 or first["until"], first  # its time may be over just now
+        assert status == 200 or first["expires_at"], first  # its time may be over just now
         assert first not in await api.orders()
     await api.rig.balancer.writer.wait_synced()
     assert await api.rig.dataplane.read() == before

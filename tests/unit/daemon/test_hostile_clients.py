@@ -39,7 +39,8 @@ from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment, loaded
 import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
-subscriptions.FIRST_CHECK = 0.1
+assert subscriptions.START_DELAY
+subscriptions.START_DELAY = 0.1
 
 class Timed(selectors.EpollSelector):
     '''Remembers the processor time of the loop's thread between two waits.'''

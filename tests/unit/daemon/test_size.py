@@ -23,7 +23,8 @@ from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment
 import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
-subscriptions.FIRST_CHECK = 1e6
+assert subscriptions.START_DELAY
+subscriptions.START_DELAY = 1e6
 options = Options(config_file=sys.argv[1])
 
 class Timed(selectors.EpollSelector):
@@ -78,7 +79,7 @@ def test_ten_thousand_real_servers(tmp_path: Path) -> None:
 
 def virtual_server(number: int) -> str:
     servers = "".join(
-        f" real_server 10.1.{number // 25}.{number % 25 * 10 + each} 80 {{\n"
+        f" real_server 127.1.{number // 25}.{number % 25 * 10 + each} 80 {{\n"
         "  TCP_CHECK {\n   connect_timeout 3\n   retry 3\n  }\n }\n"
         for each in range(10)
     )

@@ -175,7 +175,7 @@ async def test_a_source_address_has_a_socket_of_its_own(real: Any) -> None:
 async def test_a_reply_from_elsewhere_is_not_taken(real: Any) -> None:
     """One sequence number, two addresses: only the asked one may answer."""
     outcomes: list[Any] = []
-    echoing = real.engine.pings.send(Ping(parse_address("192.0.2.1"), 1.0, source=Source()), outcomes.append)
+    echoing = real.engine.pings.send(Ping(parse_address("127.0.0.2"), 1.0, source=Source()), outcomes.append)
     via = echoing.echo_socket
     reply = bytes([0, 0, 0, 0]) + via._identifier.to_bytes(2, "big") + echoing.sequence.to_bytes(2, "big")
     if via._is_raw:
@@ -183,7 +183,7 @@ async def test_a_reply_from_elsewhere_is_not_taken(real: Any) -> None:
 
     via._on_reply(reply, "198.51.100.7")
     assert outcomes == []
-    via._on_reply(reply, "192.0.2.1")
+    via._on_reply(reply, "127.0.0.2")
     assert len(outcomes) == 1
 
 

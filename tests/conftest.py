@@ -1,0 +1,83 @@
+"""The rules of all suites: no packet leaves the machine, property tests are seeded, and a test that cannot
+run fails.
+
+Only single unit tests may be skipped, for lack of root or of io_uring, and not in CI.
+KEEPALIVE_LEAVE_OUT=traffic,vm leaves suites out.
+"""
+
+import os
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, settings
+from isolation import guard, isolate
+from lab import stalls
+
+HERE = Path(__file__).parent
+LEFT_OUT = pytest.StashKey[int]()
+
+# A busy machine is not a bug. --hypothesis-profile=random tries other examples in each run.
+settings.register_profile(
+    "random", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.register_profile("seeded", settings.get_profile("random"), derandomize=True, database=None)
+settings.load_profile("seeded")
+
+
+def suite_of(path):
+    return next((each.name for each in (path, *path.parents) if each.parent == HERE), "")
+
+
+def suites_left_out():
+    names = set(os.environ.get("KEEPALIVE_LEAVE_OUT", "").replace(",", " ").split())
+    if os.environ.get("KEEPALIVE_WITHOUT_KERNEL") == "1":
+        names |= {"boot", "kernel", "differential", "vm", "image"}
+    return names
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    isolate(as_root=all(suite_of(Path(each).resolve()) == "traffic" for each in config.args))
+    if stalls.RECORD in os.environ:
+        config.pluginmanager.register(stalls.StallWatch())
+
+
+def pytest_collection_modifyitems(config, items):
+    names = suites_left_out()
+    if names and (left_out := [item for item in items if suite_of(item.path) in names]):
+        items[:] = [item for item in items if suite_of(item.path) not in names]
+        config.hook.pytest_deselected(items=left_out)
+        config.stash[LEFT_OUT] = len(left_out)
+
+
+def fail_if_skipped(report, path):
+    suite = suite_of(path)
+    if report.skipped and (suite != "unit" or os.environ.get("CI")):
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+        report.outcome = "failed"
+        report.longrepr = f"Cannot run here. {reason}. KEEPALIVE_LEAVE_OUT={suite} leaves this suite out."
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item):
+    return fail_if_skipped((yield), item.path)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    return fail_if_skipped((yield), collector.path)
+
+
+def pytest_sessionfinish(session):
+    if guard.refusals():
+        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+    elif LEFT_OUT in session.config.stash and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if LEFT_OUT in config.stash:
+        terminalreporter.write_line(f"LEFT OUT on request: {config.stash[LEFT_OUT]} tests")
+    for refusal in sorted(set(guard.refusals()))[:20]:
+        terminalreporter.write_line(f"FAILED to stay on loopback: a send to {refusal}")
