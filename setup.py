@@ -1,0 +1,40 @@
+"""Give each commit a version that is higher than those before it: 0.2.0.post20260102030405+812.g17195ca.
+
+The first number after the series is the time of the commit in UTC. Unlike tags and the number of commits, it
+is also known in a shallow clone and in an archive. The number of commits orders those of the same second.
+"""
+
+import runpy
+import subprocess
+import time
+from pathlib import Path
+
+SERIES = "0.2.0"
+ROOT = Path(__file__).resolve().parent
+VERSION_FILE = ROOT / "keepalive_py" / "_version.py"
+ARCHIVED_COMMIT = "$Format:%ct %H$"  # `git archive` fills this in (.gitattributes)
+
+
+def git(*words: str) -> str:
+    return subprocess.check_output(["git", "--git-dir", str(ROOT / ".git"), *words], text=True).strip()
+
+
+def version() -> str:
+    if (ROOT / ".git").exists():
+        commit = git("log", "-1", "--no-show-signature", "--format=%ct %H")
+        count = git("rev-list", "--count", "HEAD")
+    elif not ARCHIVED_COMMIT.startswith("$"):
+        commit, count = ARCHIVED_COMMIT, "0"
+    elif VERSION_FILE.exists():  # a source distribution
+        return str(runpy.run_path(str(VERSION_FILE))["__version__"])
+    else:
+        return SERIES
+    seconds, name = commit.split()
+    return f"{SERIES}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}+{count}.g{name[:7]}"
+
+
+if __name__ == "__main__":
+    from setuptools import setup
+
+    VERSION_FILE.write_text(f'__version__ = "{version()}"\n')
+    setup(version=version())
