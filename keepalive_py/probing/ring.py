@@ -40,6 +40,9 @@ SQE: Final = Struct("=BBHiQQIIQ24x")  # opcode, flags, ioprio, fd, offset, addre
 CHAIN: Final = Struct("=" + 3 * SQE.format[1:])  # three entries with a single call of `pack_into`
 CQE: Final = Struct("=QiI")  # user_data, result, flags
 COUNTER: Final = (1 << 32) - 1  # heads and tails are unsigned 32-bit numbers that wrap around
+# The queues need acquire and release barriers (io_uring(7)), which Python does not have. These processors
+# keep the order of loads, and of stores, without them. Arm, POWER and RISC-V do not.
+ORDERED_MACHINES: Final = frozenset({"x86_64", "i386", "i486", "i586", "i686", "s390x"})
 NOT_PENDING: Final = (None, None, None)
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -59,6 +62,8 @@ def open_ring(engine: str, warn: Callable[[str], None]) -> Ring | None:
     if engine == "epoll":
         return None
     try:
+        if (machine := os.uname().machine) not in ORDERED_MACHINES:
+            raise OSError(errno.ENOTSUP, f"its queues need memory barriers on {machine}")
         return Ring()
     except OSError as error:
         # ENOSYS: not in this kernel; EINVAL: too old; EPERM: kernel.io_uring_disabled or a seccomp filter.

@@ -144,3 +144,13 @@ def test_without_io_uring_epoll_runs_the_checks(monkeypatch: pytest.MonkeyPatch)
     assert warnings == []
     assert open_ring("io_uring", warnings.append) is None
     assert warnings == ["io_uring is not available, checks use epoll: Operation not permitted"]
+
+
+@pytest.mark.parametrize("machine", ["aarch64", "armv7l", "ppc64le", "riscv64"])
+def test_processors_that_reorder_memory_use_epoll(machine: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "lvs1", "6.12", "", machine)))
+    warnings: list[str] = []
+    assert open_ring("auto", warnings.append) is open_ring("io_uring", warnings.append) is None
+    assert warnings == [
+        f"io_uring is not available, checks use epoll: its queues need memory barriers on {machine}"
+    ]
