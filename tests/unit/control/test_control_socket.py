@@ -150,7 +150,8 @@ async def test_without_descriptors_clients_wait_and_little_is_said(rig: Rig) -> 
             client.setblocking(False)
             client.connect(rig.path)
         await asyncio.sleep(2.5)
-        assert 1 <= len(told) <= 4, len(told)
+        calls = 2 if sys.version_info >= (3, 13) else 1  # of accept() each second: asyncio makes backlog + 1
+        assert 1 <= len(told) <= 4 * calls, len(told)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
         loop.set_exception_handler(None)
