@@ -11,21 +11,18 @@ etcd 3.4). It would add grpcio with 19 MB.
 from __future__ import annotations
 
 import base64
-import json
 from collections.abc import AsyncIterator
-from typing import Final, TypeVar
+from typing import Final
 
 from keepalive_py.cluster.gateway import EtcdError, Gateway, Json
-from keepalive_py.dataclasses import dataclass, fields
+from keepalive_py.dataclasses import dataclass
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["EtcdClient", "EtcdError", "Item", "Snapshot", "parse_record"]
+__all__ = ["EtcdClient", "EtcdError", "Item", "Snapshot"]
 
 # Keys in one response. It takes about 2 ms to parse; etcd looks at all keys of the range for each one.
 PAGE_SIZE: Final = 2000
 NO_LEASE: Final = "0"
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,18 +123,6 @@ class EtcdClient:
     def _change(self, event: Json) -> tuple[str, Item]:
         name, item = self._item(event["kv"])
         return name, Item(None, item.revision) if event.get("type") == "DELETE" else item
-
-
-def parse_record(kind: type[T], item: Item | None) -> T | None:
-    """Return the dataclass `kind` of a JSON value, or None if it is missing or invalid. Fields that a newer
-    version of the daemon has added are ignored."""
-    try:
-        value = json.loads(item.value) if item is not None and item.value else {}
-        names = [field.name for field in fields(kind)]  # type: ignore[arg-type]
-        known = {name: value[name] for name in names if name in value}
-        return kind(**known) if known else None
-    except (TypeError, ValueError, RecursionError):
-        return None
 
 
 def _encode(text: str) -> str:

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import time
 from collections.abc import Mapping
 from typing import Final
 
-from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item, parse_record
+from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
+from keepalive_py.cluster.keys import Keys, parse_record
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.system import log
+from keepalive_py.system.stored import Format
 from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
 
 MAINTENANCE: Final = "maintenance"  # the key
+VALUE: Final = Format(MAINTENANCE, 1)
 LEASE_SLACK: Final = 5.0  # seconds from the end of an outage until etcd deletes its key
 DRAINED: Final = "drained"  # an action that a restart does not end
 MAX_ATTEMPTS: Final = 5
@@ -48,24 +50,34 @@ class MaintenanceLock:
 
     def __init__(self, node: str) -> None:
         self.outage: Outage | None = None
+        self.keys = Keys(VALUE, lambda _, value: parse_record(Outage, value))
         self._node = node
         self._release: asyncio.Task[None] | None = None  # while it waits for etcd
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         item = items.get("")
         if item is not None or is_complete:
-            self.outage = parse_outage(item)
+            self.outage = self.read(item)
+
+    def read(self, item: Item | None) -> Outage | None:
+        """Return None if there is no outage, it has expired, or the value is unreadable."""
+        outage = self.keys.read("", None if item is None else item.value)
+        return outage if outage and (not outage.expires_at or time.time() < outage.expires_at) else None
 
     async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
         """Write what the nodes knew when etcd was restored."""
         item = items.get("", Item(None, 0))
-        if parse_outage(item) != self.outage:
+        if self.read(item) != self.outage and not self.keys.unreadable:
             await client.replace(
                 MAINTENANCE, item.revision, None if self.outage is None else encode(self.outage)
             )
 
     def check_free(self, outage: Outage | None) -> None:
-        """Raise ApiError if `outage` is one of another node."""
+        """Raise ApiError if `outage` is one of another node, or may be."""
+        if error := self.keys.unreadable.get(""):
+            raise unavailable(
+                f"the maintenance lock is {error}", "force it if no other node is out of service"
+            )
         if outage is not None and outage.node != self._node:
             raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
 
@@ -76,7 +88,7 @@ class MaintenanceLock:
                 item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE, Item(None, 0))
                 await self.cancel_release()
                 if not force:
-                    self.check_free(parse_outage(item))
+                    self.check_free(self.read(item))
                 lease = NO_LEASE
                 if outage.expires_at:
                     lease = await client.grant_lease(outage.expires_at - time.time() + LEASE_SLACK)
@@ -111,18 +123,10 @@ class MaintenanceLock:
 
     async def _delete(self, client: EtcdClient) -> None:
         item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE)
-        present = parse_outage(item)
+        present = self.read(item)
         if item is not None and present is not None and present.node == self._node:
             await client.replace(MAINTENANCE, item.revision, None)
 
 
 def encode(outage: Outage) -> str:
-    return json.dumps(asdict(outage))
-
-
-def parse_outage(item: Item | None) -> Outage | None:
-    """Return None if there is no outage, it has expired, or the value is invalid."""
-    outage = parse_record(Outage, item)
-    if outage is None or not isinstance(outage.expires_at, (int, float)):
-        return None
-    return outage if not outage.expires_at or time.time() < outage.expires_at else None
+    return VALUE.encode(asdict(outage))

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
@@ -27,6 +27,7 @@ from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.override import Key, Override
 from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.node.departure import Peer, departure_obstacle
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
@@ -138,6 +139,10 @@ class Membership:
     async def _describe(self) -> Mapping[str, Any]:
         running = self._rollout.running if self.block.config_file else None
         return {**await self._description.describe(), "version_running": running}
+
+    def unreadable_keys(self) -> Iterator[Problem]:
+        for part in (self._overrides, self._nodes, self._lock, self._rollout, self._registrations):
+            yield from part.keys.problems(self._client.prefix)
 
     def status(self) -> Mapping[str, Any]:
         nodes, outage, newest = self._nodes.by_name, self._lock.outage, self._rollout.newest

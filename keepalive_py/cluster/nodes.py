@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 from typing import Any
 
 from keepalive_py import __version__
 from keepalive_py.cluster.etcd import EtcdClient, Item
+from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.presence import NODE
 from keepalive_py.control.backend import Configurations
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.sessions.replication.members import ADDRESS_FIELD
+from keepalive_py.system.stored import typed
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["MAX_DOWN", "NodeDescription", "Nodes", "disagreements"]
@@ -86,13 +88,15 @@ class Nodes:
 
     def __init__(self) -> None:
         self.by_name: dict[str, Json] = {}
+        self.keys = Keys(NODE, parse_node)
         self.on_change: Callable[[], None] = lambda: None
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         if is_complete:
             self.by_name.clear()
+            self.keys.unreadable.clear()
         for name, item in items.items():
-            description = parse_node(item.value)
+            description = self.keys.read(name, item.value)
             if description is None:
                 self.by_name.pop(name, None)
             else:
@@ -104,12 +108,12 @@ class Nodes:
         """Do nothing: each node publishes itself again."""
 
 
-def parse_node(text: str | None) -> Json | None:
-    try:
-        value = json.loads(text) if text is not None else None
-    except (ValueError, RecursionError):
-        return None
-    return value if isinstance(value, dict) else None
+def parse_node(_name: str, value: Json) -> Json:
+    names = [name for field in ("addresses", "standby", "down") for name in typed(value.get(field, []), list)]
+    for text in (*names, value.get("pool", "")):
+        typed(text, str)
+    typed(value.get("version_running") or 0, int)
+    return value
 
 
 def disagreements(nodes: Mapping[str, Json]) -> dict[str, list[str]]:

@@ -7,20 +7,22 @@ The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `b
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, Item
+from keepalive_py.cluster.keys import Keys
 from keepalive_py.health.override import Key, Override, Overrides, from_json
-from keepalive_py.system import log
+from keepalive_py.system.stored import Format, Json
 
 __all__ = ["OVERRIDES", "ClusterOverrides", "OverrideTable"]
 
 OVERRIDES: Final = "overrides/"  # prefix of the keys
+VALUE: Final = Format(OVERRIDES, 1)
 LEASE_SLACK: Final = 60.0  # seconds from the end of an override until etcd deletes its key
 DELETED_BY: Final = "deleted_by"  # a value with this field tells the nodes who deletes the key next
+UNKNOWN_AUTHOR: Final = "the cluster"
 
 
 class OverrideTable(Protocol):
@@ -36,22 +38,26 @@ class ClusterOverrides:
     """Applies the keys to the overrides of this node, and writes those of its operators."""
 
     def __init__(self, table: OverrideTable) -> None:
+        self.keys = Keys(VALUE, parse_override)
         self._table = table
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         present = self._table.overrides.by_key
         wanted: dict[Key, Override] = {}
         deleted: dict[str, list[Key]] = {}
-        for name, item in items.items():
-            override = parse_override(name, item.value)
-            if override is not None and override.is_active(time.time()):
-                wanted[override.key] = override
-            else:
-                deleted.setdefault(author_of_deletion(item.value), []).append(key_of(name))
         if is_complete:
-            known = {key for keys in deleted.values() for key in keys}
-            gone = [key for key in present if key not in wanted and key not in known]
-            deleted.setdefault(author_of_deletion(None), []).extend(gone)
+            self.keys.unreadable.clear()
+        for name, item in items.items():
+            value = self.keys.read(name, item.value)
+            if isinstance(value, Override) and value.is_active(time.time()):
+                wanted[value.key] = value
+            elif name not in self.keys.unreadable:
+                deleted.setdefault(value if isinstance(value, str) else UNKNOWN_AUTHOR, []).append(
+                    key_of(name)
+                )
+        if is_complete:
+            known = set(map(key_of, items))
+            deleted.setdefault(UNKNOWN_AUTHOR, []).extend(key for key in present if key not in known)
         changed = [override for key, override in wanted.items() if present.get(key) != override]
         if changed:
             await self._table.put(*changed)
@@ -68,8 +74,10 @@ class ClusterOverrides:
         }
         for name in {**items, **known}:
             item, override = items.get(name, Item(None, 0)), known.get(name)
-            theirs = parse_override(name, item.value)
-            if theirs == override or (theirs is not None and theirs.created_at > seen_at):
+            theirs = self.keys.read(name, item.value)
+            if name in self.keys.unreadable:
+                continue
+            if theirs == override or (isinstance(theirs, Override) and theirs.created_at > seen_at):
                 continue  # the second was created after the restore
             value = None if override is None else format_override(override)
             await client.replace(name=OVERRIDES + name, revision=item.revision, value=value)
@@ -88,7 +96,7 @@ class ClusterOverrides:
         """Delete overrides. Returns the revision without them. Raises EtcdError."""
         revision = 0
         for key in keys:
-            await client.put(OVERRIDES + name_of(key), json.dumps({DELETED_BY: by}))
+            await client.put(OVERRIDES + name_of(key), VALUE.encode({DELETED_BY: by}))
             revision = await client.delete(OVERRIDES + name_of(key))
         return revision
 
@@ -105,28 +113,15 @@ def key_of(name: str) -> Key:
 
 def format_override(override: Override) -> str:
     value = override.as_json()
-    return json.dumps({name: value[name] for name in value if name not in ("service", "server", "cluster")})
+    return VALUE.encode({name: value[name] for name in value if name not in ("service", "server", "cluster")})
 
 
-def parse_override(name: str, text: str | None) -> Override | None:
-    """Return None for a deleted key. An invalid value is logged and has no effect."""
-    value = _object_in(text)
-    if text is None or DELETED_BY in value:
-        return None
+def parse_override(name: str, value: Json) -> Override | str:
+    """Return the override, or the operator who deletes it. Raises ValueError."""
+    if DELETED_BY in value:
+        return str(value[DELETED_BY])
     service, server = key_of(name)
     override = from_json({**value, "service": service, "server": server, "cluster": True})
     if override is None:
-        log.warn_ratelimited(f"Cluster: the value of {OVERRIDES}{name} is not an override, ignoring it")
+        raise ValueError("not an override")
     return override
-
-
-def author_of_deletion(text: str | None) -> str:
-    return str(_object_in(text).get(DELETED_BY, "the cluster"))
-
-
-def _object_in(text: str | None) -> dict[str, Any]:
-    try:
-        value = json.loads(text or "{}")
-    except (ValueError, RecursionError):
-        return {}
-    return value if isinstance(value, dict) else {}

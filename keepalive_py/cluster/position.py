@@ -8,10 +8,11 @@ from typing import Any, Final
 
 from keepalive_py.cluster.etcd import Snapshot
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
 
 __all__ = ["REPAIR_KEY", "Position"]
 
-FILE: Final = "cluster.json"
+FILE: Final = Format("cluster.json", 2)
 REPAIR_KEY: Final = "repaired"  # written by a node that has put back what a restored etcd had lost
 
 
@@ -27,12 +28,19 @@ class Position:
         self._repair: str | None = None
 
     async def load(self) -> None:
-        saved = await asyncio.to_thread(self._state.read_json, FILE)
-        if saved.get("cluster") == self._cluster and isinstance(saved.get("revision"), int):
-            self.revision = saved["revision"]
-            self.seen_at = float(saved.get("seen_at", 0.0))
-            self._cluster_id = str(saved.get("cluster_id", ""))
-            self._repair = saved.get("repair")
+        saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
+        if saved is not None:
+            self.revision, self.seen_at, self._cluster_id, self._repair = saved
+
+    def _parse(self, saved: Json) -> tuple[int, float, str, str | None] | None:
+        if typed(saved["cluster"], str) != self._cluster:
+            return None
+        return (
+            typed(saved["revision"], int),
+            float(saved["seen_at"]),
+            str(saved["cluster_id"]),
+            saved["repair"],
+        )
 
     async def save(self) -> None:
         value: dict[str, Any] = {
@@ -42,7 +50,7 @@ class Position:
             "seen_at": round(self.seen_at, 3),
             "repair": self._repair,
         }
-        await asyncio.to_thread(self._state.write_json, FILE, value)
+        await asyncio.to_thread(self._state.save, FILE, value)
 
     def is_outdated(self, snapshot: Snapshot) -> bool:
         """Return whether etcd knows less than this node: it was restored or set up anew, and no node has

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
+from keepalive_py.system.stored import Format
 
-__all__ = ["NODES", "Presence"]
+__all__ = ["NODE", "NODES", "Presence"]
 
 NODES: Final = "nodes/"  # prefix of the keys
+NODE: Final = Format(NODES, 1)
 LEASE_TIME: Final = 10.0  # seconds without a sign of life after which a node is gone
 RENEW_INTERVAL: Final = 3.0  # seconds
 MIN_INTERVAL: Final = 0.5  # seconds between two versions of the key
@@ -44,7 +45,7 @@ class Presence:
                 if not self._lease or not await self._client.renew_lease(self._lease):
                     self._lease, published = await self._client.grant_lease(LEASE_TIME), ""
                 renewed_at = loop.time()
-            text = json.dumps(await self._describe())
+            text = NODE.encode(await self._describe())
             if text != published:
                 await self._client.put(NODES + self.node, text, self._lease)
                 published = text

@@ -17,16 +17,19 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from keepalive_py.cluster.etcd import EtcdClient, Item
+from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.saved_pools import read_registered, write_registered
 from keepalive_py.config.blocks.cluster import NAME
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.sources.registered import REGISTERED_FILE, read_registered
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["SERVERS", "Registrations", "parse_server"]
+__all__ = ["SERVER", "SERVERS", "Registrations", "parse_server"]
 
 SERVERS: Final = "servers/"  # prefix of the keys
+SERVER: Final = Format(SERVERS, 1)
 GATHER_TIME: Final = 0.3  # seconds in which several changes become one reload
 # A server that is missing after a connection was lost may only not have renewed its lease yet.
 MISSING_TIME: Final = 30.0  # seconds
@@ -48,6 +51,7 @@ class Registrations:
     """The known servers are in a file of the state directory, so that a restart finds them without etcd."""
 
     def __init__(self, state: StateDirectory, request_reload: Callable[[], None]) -> None:
+        self.keys = Keys(SERVER, format_server)
         self._servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
         self._missing: set[str] = set()  # known before, but not in etcd
         self._state = state
@@ -57,16 +61,18 @@ class Registrations:
 
     async def load(self) -> None:
         """Read the servers that were known before."""
-        self._servers = await asyncio.to_thread(read_saved, self._state.path)
+        self._servers = await asyncio.to_thread(read_saved, self._state)
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         time_slice, is_changed = TimeSlice(), False
+        if is_complete:
+            self.keys.unreadable.clear()
         for name, item in items.items():
-            text = format_server(name, item.value)
+            text = self.keys.read(name, item.value)
             self._missing.discard(name)
-            if text is None:
+            if item.value is None:
                 is_changed |= self._servers.pop(name, None) is not None
-            elif text != self._servers.get(name):
+            elif text is not None and text != self._servers.get(name):
                 self._servers[name] = text
                 is_changed = True
             await time_slice.checkpoint()
@@ -107,29 +113,23 @@ class Registrations:
         self._changed.set()
 
 
-def read_saved(directory: str) -> dict[str, str]:
+def read_saved(state: StateDirectory) -> dict[str, str]:
     """Return the JSON texts of the saved servers, by POOL/ADDRESS:PORT."""
     return {
         f"{pool}/{Endpoint(parse_address(server['address']), server['port'])}": json.dumps(server)
-        for pool, servers in read_registered(directory).items()
+        for pool, servers in read_registered(state).items()
         for server in servers
     }
 
 
-def format_server(name: str, text: str | None) -> str | None:
-    """Return the server as JSON text, or None if it was deleted. An invalid one is logged and ignored."""
-    if text is None:
-        return None
+def format_server(name: str, fields: Json) -> str:
+    """Return the server as JSON text. Raises ValueError."""
     pool, _, endpoint = name.partition("/")
-    try:
-        server, fields = parse_server(endpoint), {**json.loads(text or "{}")}
-        if not NAME.fullmatch(pool):
-            raise ValueError("the name of its pool is invalid")
-        if not all(WORD.fullmatch(f"{field}={value}") for field, value in fields.items()):
-            raise ValueError("each field must be a number or a word")
-    except (TypeError, ValueError, RecursionError) as error:
-        log.warn_ratelimited(f"Cluster: ignoring the registration {SERVERS}{name}: {error}")
-        return None
+    server = parse_server(endpoint)
+    if not NAME.fullmatch(pool):
+        raise ValueError("the name of its pool is invalid")
+    if not all(WORD.fullmatch(f"{field}={value}") for field, value in fields.items()):
+        raise ValueError("each field must be a number or a word")
     weight = fields.get("weight")  # an invalid one must not prevent a reload
     weight = weight if type(weight) is int and 0 <= weight <= MAX_WEIGHT else 1
     return json.dumps({**fields, "address": str(server.address), "port": server.port, "weight": weight})
@@ -154,10 +154,7 @@ def save_pools(state: StateDirectory, servers: Mapping[str, str]) -> bool:
         file, content = f"{INCLUDED}/{name}", included.get(name, b"")
         if state.read(file) != content:
             state.write(file, content)
-    # To join the texts is faster than to encode them again.
-    separator = ",\n"
-    parts = [f"{json.dumps(pool)}: [{separator.join(texts)}]" for pool, texts in pools.items()]
-    return state.write(REGISTERED_FILE, f"{{{', '.join(parts)}}}\n".encode())
+    return write_registered(state, pools)
 
 
 def format_block(text: str) -> str:

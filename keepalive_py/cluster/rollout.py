@@ -8,13 +8,13 @@ no other node takes it. If some have taken it already, the failed node publishes
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py import dataclasses
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item
+from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.nodes import Nodes
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.versions import Version, Versions, pack, parse_version
@@ -23,11 +23,13 @@ from keepalive_py.control.http.errors import ApiError, bad_request, not_found
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
 
 __all__ = ["CONFIGURATION", "Rollout"]
 
 CONFIGURATION: Final = "configuration"  # the key of the newest version
-FILE: Final = "cluster_version.json"
+VALUE: Final = Format(CONFIGURATION, 1)
+FILE: Final = Format("cluster_version.json", 2)
 RETRY_INTERVAL: Final = 1.0  # seconds
 
 
@@ -46,6 +48,7 @@ class Rollout:
         state: StateDirectory,
     ) -> None:
         self.newest: Version | None = None
+        self.keys = Keys(VALUE, parse_version)
         self.running = 0
         self.changed = asyncio.Event()  # it may be the turn of this node now
         self.on_running: Callable[[], None] = lambda: None  # this node runs another version
@@ -63,25 +66,25 @@ class Rollout:
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         if "" in items or is_complete:
             item = items.get("", Item(None, 0))
-            self.newest, self._revision = parse_version(item), item.revision
+            self.newest, self._revision = self.keys.read("", item.value), item.revision
             self.changed.set()
 
     async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
         """Write the newest version again if this node runs it and etcd has lost it."""
         item, version = items.get("", Item(None, 0)), self.newest
-        theirs = parse_version(item)
+        theirs = self.keys.read("", item.value)
+        if self.keys.unreadable:
+            return
         if version is not None and version.number == self.running > (theirs.number if theirs else 0):
             packed = await pack(await asyncio.to_thread(content_of, self._block.config_file))
-            if await client.replace(CONFIGURATION, item.revision, json.dumps(version.as_json())):
+            if await client.replace(CONFIGURATION, item.revision, VALUE.encode(version.as_json())):
                 await self._versions.put(version, packed)
 
     # ------------------------------------------------------------ this node
 
     async def run(self) -> None:
         """Take each version when it is the turn of this node."""
-        saved = await asyncio.to_thread(self._state.read_json, FILE)
-        if saved.get("cluster") == self._block.name and isinstance(saved.get("version"), int):
-            self.running = saved["version"]
+        self.running = await asyncio.to_thread(lambda: self._state.load(FILE, self._parse_running) or 0)
         while True:
             await self.changed.wait()
             self.changed.clear()
@@ -94,6 +97,9 @@ class Rollout:
                 log.warn_ratelimited(f"Cluster: version {version.number} has to wait: {error}; retrying")
                 await asyncio.sleep(RETRY_INTERVAL)
                 self.changed.set()
+
+    def _parse_running(self, saved: Json) -> int:
+        return typed(saved["version"], int) if typed(saved["cluster"], str) == self._block.name else 0
 
     async def _advance(self, version: Version) -> None:
         """Take a version if it is the turn of this node. The last one marks it as complete."""
@@ -111,7 +117,7 @@ class Rollout:
             await self._take(version)
         elif not waiting and not version.is_complete and order[-1] == self._node:
             complete = dataclasses.replace(version, is_complete=True)
-            if await self._client.replace(CONFIGURATION, self._revision, json.dumps(complete.as_json())):
+            if await self._client.replace(CONFIGURATION, self._revision, VALUE.encode(complete.as_json())):
                 await self._versions.describe(complete)
 
     async def _take(self, version: Version) -> None:
@@ -131,7 +137,7 @@ class Rollout:
         self.running = version.number
         self.on_running()
         value = {"cluster": self._block.name, "version": self.running}
-        await asyncio.to_thread(self._state.write_json, FILE, value)
+        await asyncio.to_thread(self._state.save, FILE, value)
 
     async def _report_failure(self, version: Version, failure: str) -> None:
         failed = dataclasses.replace(version, failure=f"{self._node}: {failure}")
@@ -140,7 +146,7 @@ class Rollout:
             await self._versions.describe(failed)  # a newer one was published meanwhile
             return
         self.newest = failed  # until the key arrives; another attempt would fail again
-        if await self._client.replace(CONFIGURATION, self._revision, json.dumps(failed.as_json())):
+        if await self._client.replace(CONFIGURATION, self._revision, VALUE.encode(failed.as_json())):
             await self._versions.describe(failed)
 
     async def _go_back(self, failed: Version) -> None:
@@ -166,7 +172,9 @@ class Rollout:
         if not path:
             raise bad_request("no-file", "the cluster block names no `config_file`")
         item = await self._read_newest()
-        newest = parse_version(item) or Version(0)
+        newest = self.keys.read("", item.value) or Version(0)
+        if error := self.keys.unreadable.get(""):
+            raise ApiError(409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`")
         if request["version"]:
             content = await self._versions.content(request["version"])
             if content is None:
@@ -195,7 +203,7 @@ class Rollout:
         """Return False if the newest version is no longer `item`."""
         packed = await pack(content)
         # The nodes wait for the content. In the other order, two publishers could mix their files.
-        if not await self._client.replace(CONFIGURATION, item.revision, json.dumps(version.as_json())):
+        if not await self._client.replace(CONFIGURATION, item.revision, VALUE.encode(version.as_json())):
             return False
         await self._versions.put(version, packed)
         return True

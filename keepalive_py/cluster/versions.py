@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import json
 import zlib
 from typing import Any, Final
 
-from keepalive_py.cluster.etcd import EtcdClient, Item, parse_record
+from keepalive_py.cluster.etcd import EtcdClient
+from keepalive_py.cluster.keys import Keys, parse_record
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.system import log
+from keepalive_py.system.stored import Format, Json
 
 __all__ = ["Version", "Versions", "pack", "parse_version"]
 
 MAX_VERSIONS: Final = 50  # older ones are deleted
 MAX_SIZE: Final = 1_400_000  # bytes of a compressed text in base64; etcd's --max-request-bytes is 1.5 MiB
 TEXT, DESCRIPTION = "text/", "version/"  # prefixes of the keys, before the number
+VALUE: Final = Format(DESCRIPTION, 1)  # its version is also that of the text
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +41,8 @@ class Version:
         return asdict(self)
 
 
-def parse_version(item: Item | None) -> Version | None:
-    """Return None for a missing or invalid value."""
-    version = parse_record(Version, item)
-    return version if version is not None and isinstance(version.number, int) else None
+def parse_version(_name: str, value: Json) -> Version:
+    return parse_record(Version, value)
 
 
 async def pack(content: bytes) -> str:
@@ -58,6 +59,7 @@ class Versions:
     """`client` has a prefix of its own, which no node watches. Methods raise EtcdError."""
 
     def __init__(self, client: EtcdClient) -> None:
+        self.keys = Keys(VALUE, parse_version)
         self._client = client
 
     async def put(self, version: Version, packed: str) -> None:
@@ -69,12 +71,14 @@ class Versions:
 
     async def describe(self, version: Version) -> None:
         """Save what is known about a version."""
-        await self._client.put(f"{DESCRIPTION}{version.number:08}", json.dumps(version.as_json()))
+        await self._client.put(f"{DESCRIPTION}{version.number:08}", VALUE.encode(version.as_json()))
 
     async def all(self) -> list[Version]:
         """Return the versions, the newest first."""
         items = (await self._client.read(DESCRIPTION)).items
-        versions = [version for item in items.values() if (version := parse_version(item)) is not None]
+        self.keys.unreadable.clear()
+        read = (self.keys.read(key.removeprefix(DESCRIPTION), item.value) for key, item in items.items())
+        versions = [version for version in read if version is not None]
         return sorted(versions, key=lambda version: -version.number)
 
     async def content(self, number: int) -> bytes | None:
@@ -86,4 +90,5 @@ class Versions:
         try:
             return await asyncio.to_thread(zlib.decompress, base64.b64decode(item.value))
         except (ValueError, zlib.error):
+            log.warn_ratelimited(f"Cluster: the value of {name} is damaged, ignoring it")
             return None

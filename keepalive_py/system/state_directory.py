@@ -31,9 +31,12 @@ __all__ = ["StateDirectory", "state_directory"]
 T = TypeVar("T")
 
 
-def state_directory(options: Options, environment: Mapping[str, str] = os.environ) -> StateDirectory:
+def state_directory(
+    options: Options, environment: Mapping[str, str] = os.environ, *, read_only: bool = False
+) -> StateDirectory:
     """Return the directory of the command line or of systemd, or one that saves nothing."""
-    return StateDirectory(options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0])
+    path = options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0]
+    return StateDirectory(path, read_only=read_only)
 
 
 class StateDirectory:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import json
 import signal
 import sys
 
@@ -13,7 +12,7 @@ from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import PREFIX
-from keepalive_py.cluster.registrations import SERVERS, parse_server
+from keepalive_py.cluster.registrations import SERVER, SERVERS, parse_server
 from keepalive_py.config.blocks.cluster import NAME, Cluster
 from keepalive_py.net import Endpoint
 
@@ -99,7 +98,7 @@ async def register(block: Cluster, name: str, weight: int, seconds: int) -> None
 async def create(client: EtcdClient, name: str, weight: int, seconds: int) -> str:
     """Return the lease of the new key."""
     lease = await client.grant_lease(seconds)
-    await client.put(name, json.dumps({"weight": weight}), lease)
+    await client.put(name, SERVER.encode({"weight": weight}), lease)
     return lease
 
 

@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.cluster.etcd import Item, Snapshot
-from keepalive_py.cluster.maintenance import parse_outage
+from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.maintenance import MaintenanceLock
 from keepalive_py.cluster.nodes import disagreements
-from keepalive_py.cluster.overrides import ClusterOverrides, format_override, name_of, parse_override
+from keepalive_py.cluster.overrides import VALUE, ClusterOverrides, format_override, name_of, parse_override
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.health.override import Action, Key, Override, Overrides
 from keepalive_py.system.state_directory import StateDirectory
@@ -52,7 +53,7 @@ def test_an_override_is_read_as_it_was_written(service: str) -> None:
     override = Override(
         action=Action.WEIGHT, server="[2001:db8::1]:80", service=service, weight=3, by="anna", cluster=True
     )
-    assert parse_override(name_of(override.key), format_override(override)) == override
+    assert Keys(VALUE, parse_override).read(name_of(override.key), format_override(override)) == override
 
 
 class Table:
@@ -115,5 +116,5 @@ async def test_an_invalid_value_has_no_effect(text: str) -> None:
     ],
 )
 def test_an_outage_is_known_to_nodes_of_an_older_version(text: str, node: str | None) -> None:
-    outage = parse_outage(Item(text, 1))
+    outage = MaintenanceLock("lvs9").read(Item(text, 1))
     assert (None if outage is None else outage.node) == node
