@@ -71,6 +71,10 @@ def act(line: CommandLine, words: Sequence[str]) -> int:
         from keepalive_py.cli import genhash
 
         return genhash.main(line.rest)
+    if line.options.config_test and is_upgrade_check(words):
+        from keepalive_py.cli.start_check import start_check
+
+        return start_check(line.options)
     if line.options.config_test:
         from keepalive_py.cli.config_test import config_test
 
@@ -82,6 +86,18 @@ def act(line: CommandLine, words: Sequence[str]) -> int:
     from keepalive_py.cli.start import start
 
     return start(line.options, words)
+
+
+def is_upgrade_check(words: Sequence[str]) -> bool:
+    """Tell whether a daemon asks if this program can replace it. Each release does that by running its own
+    command line with `--config-test` at the end; the first two give no other sign."""
+    if words[-1] != "--config-test":
+        return False
+    try:
+        with open(f"/proc/{os.getppid()}/cmdline", "rb") as file:
+            return os.fsdecode(file.read()).split("\0")[1:-1] == sys.orig_argv[1:-1]
+    except OSError:
+        return False
 
 
 def print_signum(name: str) -> int:

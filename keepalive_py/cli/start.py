@@ -15,6 +15,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, find_managers
 from keepalive_py.kernel import namespaces
@@ -69,7 +70,7 @@ def read_and_run(options: Options, words: Sequence[str]) -> int:
         log.log_diagnostics(ready.instead_of.errors)
         log.logger.error(f"Generation {ready.generation} runs instead of the files: {ready.why}")
     log.log_diagnostics(ready.diagnostics)
-    if ready.config is None or ready.lacks_a_file or (options.strict and ready.errors):
+    if start_obstacle(options, ready):
         return reject(options, ready)
     open_logs(options, ready.settings)
     for remark in ready.remarks:

@@ -1,8 +1,8 @@
 """Upgrade in place: the process executes the program that is on the disk now.
 
 The kernel's table stays, and health survives if there is a state directory. The process keeps its pid, so
-systemd sees a reload. The new program first has to read the configuration: a broken one, or a program that is
-installed only in part, replaces nothing.
+systemd sees a reload. The new program first rehearses its start (`cli/start_check.py`): one that would fail,
+or is installed only in part, replaces nothing.
 """
 
 from __future__ import annotations
@@ -13,14 +13,19 @@ import signal
 import sys
 from typing import Final, NoReturn
 
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.system.stored import Format, Unreadable
 from keepalive_py.system.subprocesses import run
 
-__all__ = ["EXIT_UPGRADE", "SIGNAL", "become", "obstacle", "taken_over"]
+__all__ = ["EXIT_UPGRADE", "SIGNAL", "become", "check_handover", "obstacle", "taken_over"]
 
 SIGNAL: Final = signal.SIGRTMIN + 10
 EXIT_UPGRADE: Final = -1  # the process does not end, but executes another program
 CONFIG_TEST_TIMEOUT: Final = 120.0  # s, for the new program to read a large configuration
-USABLE_STATUSES: Final = frozenset({0, 4, 5, 6})  # exit statuses of -t for a configuration that can be used
+# The first two releases answer as `-t` does. With these statuses they start, unless --strict is set.
+TOLERATED_STATUSES: Final = frozenset({4, 5, 6})
+# What the new program inherits: PID_VARIABLE, the command line, descriptors. The check gets its version.
+HANDOVER: Final = Format("KEEPALIVE_PY_HANDOVER", 1)
 PID_VARIABLE: Final = "KEEPALIVE_PY_UPGRADE"
 IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, SIGNAL)
 
@@ -51,7 +56,8 @@ async def obstacle() -> str:
         result = await run(
             [*command(), "--config-test"],
             CONFIG_TEST_TIMEOUT,
-            environment=os.environ,  # a configuration may refer to any variable
+            # A configuration may refer to any variable.
+            environment={**os.environ, HANDOVER.name: HANDOVER.encode({})},
             cwd=DIRECTORY,
             err=asyncio.subprocess.STDOUT,
         )
@@ -59,10 +65,18 @@ async def obstacle() -> str:
         return f"the new program did not read the configuration in {CONFIG_TEST_TIMEOUT:g} s"
     except OSError as error:
         return f"{sys.executable}: {error.strerror}"
-    if result.status in USABLE_STATUSES:
+    if result.status == 0 or (result.status in TOLERATED_STATUSES and "--strict" not in command()):
         return ""
     last = result.out.decode(errors="replace").strip().rpartition("\n")[2]
-    return f"the new program cannot run the configuration (status {result.status}): {last}"
+    return f"the new program cannot start (status {result.status}): {last}"
+
+
+def check_handover() -> None:
+    """Raise KeepaliveError if the daemon that asks would leave something that this program cannot take."""
+    try:
+        HANDOVER.decode(os.environ.get(HANDOVER.name, "{}"), dict)
+    except Unreadable as error:
+        raise KeepaliveError(f"the handover of the running daemon is {error}: restart it instead") from None
 
 
 def become() -> NoReturn:

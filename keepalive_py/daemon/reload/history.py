@@ -31,13 +31,13 @@ class Load(Protocol):
     ) -> LoadedConfig: ...
 
 
-def load_at_start(options: Options) -> LoadedConfig:
+def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
     """Return the configuration to start with: that of the files, unless an older one must replace it.
 
     That is the case if an operator went back to it and the files did not change since, or if the files are
     broken and `--last-good` is set."""
     loaded = load(options, known=KnownBlocks())
-    generations = Generations(state_directory(options), options.config_history)
+    generations = Generations(state_directory(options, read_only=read_only), options.config_history)
     pin = generations.pin()
     if pin is not None and pin.digest == loaded.capture.digest:
         why = f"an operator went back to generation {pin.generation}, and the files did not change since"

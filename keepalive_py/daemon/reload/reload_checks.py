@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from keepalive_py.config.language.diagnostics import Severity
+from keepalive_py.config.language.diagnostics import ExitClass, Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, new_diagnostics
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "removal_limit_exceeded", "rejection_reason", "new_problems"]
+__all__ = ["PendingReload", "removal_limit_exceeded", "rejection_reason", "new_problems", "start_obstacle"]
 
 # keepalived continues without these files. A reload here does not, since a file may be missing by accident.
 LOSS_CODES: Final = {"include-missing", "include-unreadable", "unknown-group"}
+FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
 # Settings that only a restart can change, and their names in keepalived's message.
 FIXED_SETTINGS: Final = {
@@ -54,13 +55,25 @@ def rejection_reason(options: Options, before: LoadedConfig, ready: LoadedConfig
     return ""
 
 
+def start_obstacle(options: Options, ready: LoadedConfig) -> str:
+    """Return why a daemon cannot start with `ready`; "" if it can."""
+    if ready.config is None or ready.lacks_a_file:
+        fatal = [each for each in ready.diagnostics if each.exit_class in FATAL_CLASSES]
+        # An error that keepalived survives, such as a misspelt block, can be the cause of the fatal one.
+        causes = [*ready.errors[:1], *fatal[:1]] or ready.diagnostics[:1]
+        lines = "; ".join(dict.fromkeys(map(log.diagnostic_line, causes)))
+        return ready.why or f"there is no configuration to run: {lines}".removesuffix(": ")
+    if options.strict and ready.errors:
+        return (
+            f"{len(ready.errors)} error(s) with --strict, the first: {log.diagnostic_line(ready.errors[0])}"
+        )
+    return ""
+
+
 def new_problems(options: Options, before: LoadedConfig, ready: LoadedConfig) -> str:
     """Return what is wrong with `ready` and was not with `before`; "" if nothing is."""
-    if ready.config is None:
-        first = "".join(f": {log.diagnostic_line(diagnostic)}" for diagnostic in ready.diagnostics[:1])
-        return ready.why or f"there is no configuration to run{first}"
-    if options.strict and ready.errors:
-        return f"{len(ready.errors)} error(s)"
+    if ready.config is None or (options.strict and ready.errors):
+        return start_obstacle(options, ready)
     new = new_diagnostics(before.diagnostics, ready.diagnostics)
     errors = [diagnostic for diagnostic in new if diagnostic.severity is Severity.ERROR]
     if errors:

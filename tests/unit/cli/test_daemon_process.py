@@ -406,3 +406,38 @@ def asked(port: int, token: str) -> int:
         return 0
     finally:
         connection.close()
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "cause"),
+    [
+        ("colour blue\n", (), ""),
+        ("colour blue\n", ("--strict",), "`colour`"),
+        ("include missing.conf\n", ("-e",), "missing.conf"),
+        (
+            "reconcile {\n}\nvrrp_instanse a {\n}\nvirtual_server 10.0.0.9 80 {\n lb_algo\n}\n",
+            (),
+            "vrrp_instanse",
+        ),
+    ],
+)
+def test_the_check_before_an_upgrade_agrees_with_the_start(daemon, text, options, cause):
+    """The parent has the same command line, as a daemon of any release has."""
+    parent = (
+        "import subprocess, sys\n"
+        "if '--config-test' not in sys.argv: sys.exit(subprocess.call([*sys.orig_argv, '--config-test']))\n"
+        "from keepalive_py.__main__ import run; run()"
+    )
+    daemon.config.write_text(daemon.config.read_text() + text)
+    words = daemon.command("-n", f"-g{daemon.log}", f"--state-directory={daemon.directory}/state", *options)
+    check = subprocess.run(
+        [sys.executable, "-c", parent, *words[3:]], capture_output=True, text=True, timeout=PATIENCE
+    )
+
+    assert check.returncode == (2 if cause else 0), check
+    assert cause in check.stdout
+    assert os.listdir(daemon.directory) == [daemon.config.name]
+    if cause:
+        assert subprocess.run(words, capture_output=True, timeout=PATIENCE).returncode in (2, 6)
+    else:
+        daemon.start(*options)

@@ -1,0 +1,70 @@
+"""The check before an upgrade: the steps of a start that can fail, with its options, without its effects."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+from typing import Final
+
+from keepalive_py.cli import start
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.dataplane import agent_of, choose
+from keepalive_py.dataplane.table_managers import OURS
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel import namespaces
+from keepalive_py.plan.fwmarks import FwmarkSettings
+from keepalive_py.system import upgrade
+
+EXIT_REFUSED: Final = 2  # every release takes this as a refusal, and logs the last line of the output
+# A daemon imports these later, or in its other processes.
+LATE_IMPORTS: Final = (
+    "keepalive_py.control.http.server",
+    "keepalive_py.vrrp.process",
+    "keepalive_py.sessions.replication.worker",
+    "pyroute2",
+)
+
+
+def start_check(options: Options) -> int:
+    try:
+        rehearse(options)
+    except (KeepaliveError, OSError, ImportError) as error:
+        print(" ".join(str(error).splitlines()))
+        return EXIT_REFUSED
+    return 0
+
+
+def rehearse(options: Options) -> None:
+    """Raises KeepaliveError, OSError, ImportError."""
+    upgrade.check_handover()
+    if options.log_file is not None and not is_writable(options.log_file):
+        raise KeepaliveError(f"cannot open the log file {options.log_file}")
+    options = start.with_absolute_paths(options)
+    ready = load_at_start(options, read_only=True)
+    if (why := start_obstacle(options, ready)) or ready.config is None:
+        raise KeepaliveError(why)
+    if name := options.namespace or ready.settings.net_namespace:
+        namespaces.enter(name)
+    start.refuse_second_manager([each for each in start.other_managers(options, ready) if each.name != OURS])
+    asyncio.run(open_dataplane(options, ready.config))
+    for module in LATE_IMPORTS:
+        importlib.import_module(module)
+
+
+def is_writable(path: str) -> bool:
+    return os.access(path if os.path.exists(path) else os.path.dirname(path) or ".", os.W_OK)
+
+
+async def open_dataplane(options: Options, config: Config) -> None:
+    dataplane = await choose(
+        options.dataplane,
+        namespace=config.global_defs.net_namespace_ipvs,
+        warn=print,
+        agent=agent_of(config),
+        marks=FwmarkSettings.of(config.global_defs),
+    )
+    await dataplane.close()
