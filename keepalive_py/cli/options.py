@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from keepalive_py import dataclasses
+from keepalive_py.aliases.names import OPTIONS
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.dataclasses import dataclass, field
@@ -286,7 +287,7 @@ class Parser:
 
     def read_long(self, word: str) -> None:
         name, equals, attached = word[2:].partition("=")
-        flag = LONG.get(name)
+        flag = LONG.get(OPTIONS.get(name, name))
         if flag is None:
             close = nearest(name, LONG)
             raise UsageError(f"Unknown option --{name}" + (f": did you mean --{close}?" if close else ""))

@@ -37,6 +37,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status.dump_files import DumpFiles
 from keepalive_py.daemon.status.snapshot import SnapshotContext
+from keepalive_py.daemon.stored_data import StoredData
 from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.daemon.upgrade_requests import UpgradeRequests
 from keepalive_py.dataplane import agent_of, choose
@@ -158,6 +159,7 @@ class DaemonRuntime:
                 balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
             ),
             watch,
+            StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.
             control,
         )

@@ -1,0 +1,55 @@
+"""Releases from the history of git, installed with the libraries of the running interpreter."""
+
+from __future__ import annotations
+
+import configparser
+import contextlib
+import subprocess
+import sysconfig
+import tempfile
+import venv
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CACHE = ROOT / "build" / "releases"  # keeps the compiled modules
+
+
+def source_of(release):
+    """Return a directory with the files of a release."""
+    if not (CACHE / release).exists():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        paths = ("keepalive_py", "examples", "setup.cfg")
+        archive = subprocess.check_output(
+            ["git", "--git-dir", ROOT / ".git", "archive", release, *paths], cwd=ROOT
+        )
+        with tempfile.TemporaryDirectory(dir=CACHE) as directory:
+            subprocess.run(["tar", "-x", "--one-top-level=tree"], input=archive, cwd=directory, check=True)
+            with contextlib.suppress(OSError):  # another test was faster
+                Path(directory, "tree").rename(CACHE / release)
+    return CACHE / release
+
+
+class Installation:
+    """A virtual environment with a release."""
+
+    def __init__(self, directory, release):
+        venv.create(directory, symlinks=True)
+        self.bin = directory / "bin"
+        (self._packages,) = directory.glob("lib/*/site-packages")
+        (self._packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
+        self._install(source_of(release))
+
+    def upgrade(self):
+        """Replace it by this checkout."""
+        self._install(ROOT)
+
+    def _install(self, source):
+        (self._packages / "new").symlink_to(source / "keepalive_py")
+        (self._packages / "new").rename(self._packages / "keepalive_py")
+        setup = configparser.ConfigParser(interpolation=None)
+        setup.read(source / "setup.cfg")
+        for line in setup["options.entry_points"]["console_scripts"].strip().splitlines():
+            name, _, module, function = line.replace(":", " ").split()
+            script = f"#!{self.bin}/python\nfrom {module} import {function}\nraise SystemExit({function}())\n"
+            (self.bin / name).write_text(script)
+            (self.bin / name).chmod(0o755)
