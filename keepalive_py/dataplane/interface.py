@@ -55,7 +55,9 @@ class ServiceCounters:
 
 
 class Dataplane(Protocol):
-    """A table of services and real servers that forwards traffic."""
+    """A table of services and real servers that forwards traffic.
+
+    One for which each call of `apply` is expensive has `min_batch`: the services that it wants at once."""
 
     name: str
 

@@ -293,13 +293,18 @@ class TableWriter:
         self.all_dirty = False
         self.dirty.clear()
         keys: set[ServiceKey] = set()
+        batch: Table = {}
         self.refused = 0
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
         for part in self.desired(None):
             keys |= part.keys()
-            self.refused += await self.mirror.sync(part)
+            batch |= part
+            if len(batch) >= getattr(self.dataplane, "min_batch", 1):
+                self.refused += await self.mirror.sync(batch)
+                batch = {}
             await time_slice.checkpoint()
+        self.refused += await self.mirror.sync(batch)
         if not self.all_dirty:  # otherwise the configuration changed meanwhile, and all of it is repeated
             self.refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
             self.step_error_log.end_pass()

@@ -25,6 +25,7 @@ from keepalive_py.kernel.namespaces import run_in
 
 NETLINK_ROUTE, NETLINK_NETFILTER, NETLINK_GENERIC = 0, 12, 16
 SOL_NETLINK: Final = 270
+NETLINK_ADD_MEMBERSHIP, NETLINK_DROP_MEMBERSHIP = 1, 2
 NETLINK_CAP_ACK, NETLINK_EXT_ACK = 10, 11
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
 # Enough for 512 refused messages, whose answers take some 2 kB each as the kernel counts.
@@ -75,6 +76,10 @@ class NetlinkSocket:
 
     def close(self) -> None:
         self._socket.close()
+
+    def set_membership(self, group: int, is_member: bool) -> None:
+        option = NETLINK_ADD_MEMBERSHIP if is_member else NETLINK_DROP_MEMBERSHIP
+        self._socket.setsockopt(SOL_NETLINK, option, group)
 
     def reserve(self, count: int) -> int:
         """Reserve `count` consecutive sequence numbers, none of them 0, and return the first."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import netlink
@@ -30,6 +30,7 @@ class NfTables:
     def __init__(self, namespace: str | None = None) -> None:
         """Open the socket. Raises FeatureMissing."""
         self._socket = _open(namespace)
+        self.transactions = 0  # that were applied
 
     def close(self) -> None:
         self._socket.close()
@@ -38,6 +39,11 @@ class NfTables:
     def port(self) -> int:
         """The number that identifies our requests in notifications."""
         return self._socket.port
+
+    def generation(self) -> int:
+        """Return the number that the kernel raises with each transaction, on whichever table."""
+        (body,) = self._dump(wire.message(wire.GET_GENERATION, netlink.NLM_F_ACK, b""))
+        return int.from_bytes(dict(wire.attributes(body))[1])
 
     def exists(self) -> bool:
         """Return whether the family `inet` has the table `name`. Raises KernelError."""
@@ -78,6 +84,7 @@ class NfTables:
         if failed:
             self._socket.drain()
             raise self._kernel_error("change the nf_tables table", failed)
+        self.transactions += commit
 
     def _answers(self, first: int, last: int) -> Iterator[netlink.Message]:
         try:
@@ -112,6 +119,23 @@ class NftablesMonitor:
 
     def close(self) -> None:
         self._socket.close()
+
+    @contextlib.contextmanager
+    def paused(self, changed: Callable[[], None]) -> Iterator[None]:
+        """Spare the kernel a notification for each element of a large change of ours. Call `changed`
+        afterwards if another program has made any transaction meanwhile. Raises KernelError, OSError."""
+
+        def foreign_transactions() -> int:
+            return self._ours[0].generation() - sum(table.transactions for table in self._ours)
+
+        before = foreign_transactions()
+        self._socket.set_membership(wire.GROUP, False)
+        try:
+            yield
+        finally:
+            self._socket.set_membership(wire.GROUP, True)
+        if foreign_transactions() != before:
+            changed()
 
     def read_changes(self) -> bool:
         """Read all notifications, and return whether another process changed our table. Lost

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.netlink import NLM_F_ACK
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, TableCodec
 from keepalive_py.kernel.nft_socket import NfTables
 
@@ -50,11 +49,6 @@ class NamedTable(NfTables):
         super().__init__(namespace)
         self.name = name
         self.codec = TableCodec(name)
-
-    def generation(self) -> int:
-        """Return the number that the kernel raises with each transaction, on whichever table."""
-        (body,) = self._dump(nft.message(objects.GET_GENERATION, NLM_F_ACK, b""))
-        return int.from_bytes(dict(nft.attributes(body))[1])
 
     def remove(self) -> None:
         if self.exists():

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from ipaddress import ip_address
@@ -139,7 +139,9 @@ class Cluster:
         nodes: int = 2,
         bfd: int = 300,
         make: MakeDaemon = DEFAULT_DAEMON,
+        services: Sequence[tuple[str, str, int, str]] = SERVICES,
     ) -> None:
+        self.services = services
         raise_descriptor_limit(log.warning)  # both ends of all connections are in this process
         self.directory, self.kind, self.bfd = directory, kind, bfd
         self.routing_daemons: dict[str, RoutingDaemonProcess] = {}
@@ -173,7 +175,7 @@ class Cluster:
             i=i, kind=self.kind, control=control, directory=home, bfd=self.bfd,
             members="\n    ".join(f"member 10.2.0.{number}" for number in self.numbers),
             certificate=self.certificate, key=self.key,
-        ) + "".join(service(*each) for each in SERVICES)  # fmt: skip
+        ) + "".join(service(*each) for each in self.services)  # fmt: skip
         node.sysctl("net.ipv4.vs.sloppy_tcp", 1)  # a node takes over connections that began on another
         daemon = self.daemons[i] = make(node, home)
         daemon.config.write_text(text)

@@ -50,6 +50,8 @@ def open_load(cluster: Cluster) -> Iterator[Load]:
         "DR": LongConnections(client, DR_VIP, echoing=40, silent=10, streams=3, flows=10),
         "TUN": LongConnections(client, TUN_VIP, echoing=40, silent=10, streams=3, flows=10),
     }
+    served = {address for address, *_ in cluster.services}
+    long = {kind: connections for kind, connections in long.items() if connections.address in served}
     with contextlib.ExitStack() as stack:
         for connections in long.values():
             stack.enter_context(connections)

@@ -13,6 +13,7 @@ A kernel with the FULLNAT patches has local addresses in IPVS: it gets every ste
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final
@@ -39,6 +40,7 @@ from keepalive_py.plan.table import Destination, ServiceEntry, ServiceKey, Table
 from keepalive_py.system.switch_interval import TimeSlice
 
 BATCH_SIZE: Final = 256  # steps between two turns of the event loop
+UNWATCHED_SIZE: Final = 4096  # steps whose notifications would take the kernel longer than they do
 
 
 class SnatDataplane:
@@ -141,8 +143,19 @@ class SnatDataplane:
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
-                refusals += await self._apply_batch(batch)
+                with self._unwatched(len(batch)):
+                    refusals += await self._apply_batch(batch)
         return refusals
+
+    def _unwatched(self, steps: int) -> contextlib.AbstractContextManager[None]:
+        if (
+            steps < UNWATCHED_SIZE
+            or self._monitor is None
+            or self._on_change is None
+            or not self._inner_tables()
+        ):
+            return contextlib.nullcontext()
+        return self._monitor.paused(self._on_change)
 
     async def _apply_batch(self, steps: Sequence[Step]) -> list[StepError]:
         """Add source addresses, then change IPVS, then remove the source addresses of deleted services."""

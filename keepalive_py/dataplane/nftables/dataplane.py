@@ -44,7 +44,9 @@ class NftablesDataplane(SnatDataplane):
     """A Dataplane with NAT and FULLNAT. `namespace` is the network namespace (None: that of this process)."""
 
     name = NAME
-    batch_size = 8192  # the kernel validates all services at each transaction that adds one
+    # The kernel validates all services at each transaction that adds one.
+    min_batch = 512  # services
+    batch_size = 16384  # steps
 
     def __init__(self, *, namespace: str | None = None) -> None:
         self._nat = DestinationNat(namespace)

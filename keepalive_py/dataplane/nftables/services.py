@@ -1,8 +1,8 @@
 """The chains and elements of one service. Pure.
 
-    set services_tcp4 { 192.0.2.1 . 80 comment "number=1 slots=32 scheduler=wrr ..." }
+    set services_tcp4 { 192.0.2.1 . 80 comment "number=1 slots=16 scheduler=wrr ..." }
     map chains_tcp4   { 192.0.2.1 . 80 : jump service_1 }
-    chain service_1   { dnat ip to numgen inc mod 32 offset 100000 map @slots4_0 }
+    chain service_1   { dnat ip to numgen inc mod 16 offset 100000 map @slots4_0 }
     map slots4_0      { 100000 : 10.0.0.1 . 80, 100001 : 10.0.0.2 . 80, ... }
     set servers4_0    { 0x1 . 10.0.0.1 . 80 comment "position=0 method=NAT weight=1", ... }
 
@@ -32,9 +32,9 @@ from keepalive_py.plan import schedule
 from keepalive_py.plan.desired import HOST_NETMASK
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey
 
-GROUP_SIZE: Final = 64  # services
+GROUP_SIZE: Final = 32  # services
 SLOT_RANGE: Final = 100_000  # keys that belong to one service
-MIN_SLOTS: Final = 32
+MIN_SLOTS: Final = 16
 HASH_SLOTS, LARGE_HASH_SLOTS = 1021, 16381  # primes
 LARGE_POOL: Final = 100  # servers
 NUMBER: Final = struct.Struct("=I")
@@ -64,6 +64,8 @@ def place(entry: ServiceEntry, number: int, slots_before: int = 0) -> PlacedServ
     turns = max(1, len(schedule.round_of(weights)))
     if not has_port(entry.service.key):  # the frame has no second attempt for it
         return PlacedService(entry, number, turns)
+    if 0 < slots_before < turns <= schedule.MAX_ROUND // 2:
+        turns *= 2  # weights that have changed once will change again
     return PlacedService(entry, number, max(MIN_SLOTS, slots_before, 1 << (turns - 1).bit_length()))
 
 

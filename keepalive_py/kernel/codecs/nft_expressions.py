@@ -9,7 +9,7 @@ Standard: linux/netfilter/nf_tables.h.
 from __future__ import annotations
 
 import struct
-from functools import cache
+from functools import cache, lru_cache
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs import nftables as nft
@@ -126,6 +126,7 @@ def jump(chain: str) -> bytes:
     return expression("immediate", number(1, 0), nest(2, nest(2, number(1, JUMP), text(2, chain))))
 
 
+@lru_cache(maxsize=256)
 def next_number(modulus: int, offset: int) -> bytes:
     """Load a counter that belongs to this rule."""
     return expression("numgen", number(1, REGISTER), number(2, modulus), number(3, 0), number(4, offset))

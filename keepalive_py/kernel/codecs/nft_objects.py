@@ -27,7 +27,7 @@ from keepalive_py.kernel.codecs.netlink import (
 from keepalive_py.kernel.codecs.nft_expressions import JUMP, MARK, Field, length_of
 from keepalive_py.kernel.codecs.nftables import attributes, nest, number, text, text_of
 
-DELETE_RULE, GET_GENERATION, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 16, 22, 23
+DELETE_RULE, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 22, 23
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING = range(5)
 SET_TIMEOUT, SET_DYNAMIC = 0x10, 0x20
 TABLE_DORMANT: Final = 0x1
@@ -37,6 +37,7 @@ CREATE: Final = NLM_F_CREATE | NLM_F_ACK
 SLOT: Final = Field("numgen", b"", 4, 4)  # the key of a map for `next_number` and `hash_of`
 _NESTED_FIRST: Final = 0x8001
 _ELEMENT_HEAD: Final = struct.Struct("=6H")  # of the element, its key, and the value in that
+_VALUE_HEAD: Final = struct.Struct("=4H")
 
 # What an element has beside its key: the value (bytes), the chain to jump to (str) or b""; and its comment.
 Content = tuple[bytes | str, str]
@@ -126,15 +127,15 @@ class TableCodec:
             yield from self.add_elements(name, elements)
 
     def add_elements(self, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
-        return self._elements(nft.NEW_ELEMENT, CREATE, name, elements.items())
+        return self._elements(nft.NEW_ELEMENT, CREATE, name, elements)
 
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
-        return self._elements(nft.DELETE_ELEMENT, NLM_F_ACK, name, ((key, MEMBER) for key in keys))
+        return self._elements(nft.DELETE_ELEMENT, NLM_F_ACK, name, dict.fromkeys(keys, MEMBER))
 
     def _elements(
-        self, kind: int, flags: int, name: str, elements: Iterable[tuple[bytes, Content]]
+        self, kind: int, flags: int, name: str, elements: Mapping[bytes, Content]
     ) -> Iterator[bytes]:
-        items = [key.join(_around_key(len(key), content)) for key, content in elements]
+        items = list(map(bytes.join, elements, map(_around_key, map(len, elements), elements.values())))
         for start in range(0, len(items), MAX_ELEMENTS):
             yield self._message(kind, text(2, name) + nest(3, *items[start : start + MAX_ELEMENTS]), flags)
 
@@ -160,17 +161,19 @@ def _user_data(kind: int, *parts: bytes | int) -> bytes:
 
 
 def _comment(comment: str) -> bytes:
-    return _user_data(0, comment.encode() + b"\0")
+    return b"\0%c%s\0" % (len(comment) + 1, comment.encode())
 
 
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Encode an element without its key, whose length is a multiple of four."""
+    """Encode an element without its key, whose length is a multiple of four like that of the value."""
     value, comment = content
     if isinstance(value, str):
         rest = nest(2, nest(2, number(1, JUMP), text(2, value)))
     else:
-        rest = nest(2, attribute(1, value)) if value else b""
+        rest = (
+            _VALUE_HEAD.pack(len(value) + 8, _NESTED_FIRST + 1, len(value) + 4, 1) + value if value else b""
+        )
     if comment:
         rest += attribute(6, _comment(comment))
     whole = _ELEMENT_HEAD.size + length + len(rest)
