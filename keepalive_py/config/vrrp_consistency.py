@@ -64,6 +64,7 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
         for text in (*texts, *_undefined_trackers(instance, config)):
             yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where)
+    yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
         for text in _undefined_trackers(group, config):
             yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where)
@@ -71,6 +72,28 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
     for name, count in interfaces.items():
         if count > 1:
             yield _warning(f"the interface {name} is in more than one garp_group", None)
+
+
+def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
+    """Yield an error for each instance whose adverts look like those of an earlier one."""
+    defs = config.global_defs
+    groups = {
+        Family.INET: defs.vrrp_mcast_group4 or "224.0.0.18",
+        Family.INET6: defs.vrrp_mcast_group6 or "ff02::12",
+    }
+    first: dict[tuple[object, ...], str] = {}
+    for each in (instance for instance in config.vrrp_instances.values() if instance.is_complete):
+        paths = [f"{each.source} {peer.address}" for peer in each.unicast_peers]
+        paths = paths or [str(each.multicast_group or groups[each.family])]
+        keys = [(each.virtual_router_id, each.interface or each.vrf, path) for path in paths]
+        if others := {first.setdefault(key, each.name) for key in keys} - {each.name}:
+            text = (
+                f"vrrp_instance {each.name} has virtual_router_id {each.virtual_router_id}, as {min(others)} "
+                "on the same interface: give it another one"
+            )
+            yield Diagnostic(
+                Severity.ERROR, "duplicate-vrid", text, subject=each.where, exit_class=ExitClass.GENERAL
+            )
 
 
 def _warning(text: str, where: Span | None) -> Diagnostic:

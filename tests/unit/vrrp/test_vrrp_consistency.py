@@ -124,3 +124,35 @@ def test_a_delay_may_name_a_missing_interface(tmp_path: Path) -> None:
     found = load(Options(config_file=str(file)))
     assert found.config is not None
     assert (len(found.config.link_delays), found.exit_status_of_test) == (1, 0)
+
+
+def load_text(directory, text):
+    (directory / "keepalived.conf").write_text(text)
+    return load(Options(config_file=str(directory / "keepalived.conf")))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "status"),
+    [
+        ("", "", 5),
+        ("", "use_vmac", 5),
+        ("", "mcast_dst_ip 224.0.0.18", 5),
+        ("", "mcast_dst_ip 224.0.0.19", 0),
+        ("", PEER, 0),
+        (PEER, PEER, 5),
+        (PEER, PEER.replace(".3", ".4"), 0),
+    ],
+)
+def test_two_instances_with_one_vrid_on_one_interface(tmp_path, first, second, status):
+    other = OTHER.replace("id 2", "id 1").replace("use_vmac vrrp1", second)
+    result = load_text(tmp_path, TEXT.format("dynamic_interfaces", first) + other)
+    assert result.exit_status_of_test == status
+    assert [error.code for error in result.errors] == ["duplicate-vrid"] * bool(status)
+
+
+@pytest.mark.parametrize("kind", ["interface", "script", "process", "file", "bfd", "service"])
+def test_a_tracked_weight_out_of_range_is_reported_and_limited(tmp_path, kind):
+    result = load_text(tmp_path, TEXT.format("", f"track_{kind} {{\n x weight -300 reverse\n}}"))
+    (tracked,) = getattr(result.config.vrrp_instances["A"], f"track_{kind}")
+    assert (tracked.name, tracked.weight, tracked.reverse) == ("x", -253 if kind == "bfd" else -254, True)
+    assert any("-300" in each.summary for each in result.diagnostics)

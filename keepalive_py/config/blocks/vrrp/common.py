@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from keepalive_py.config.blocks.vrrp.tracking import TRACK_LINES, TrackedName
+from keepalive_py.config.blocks.vrrp.tracking import BFD_LINES, TRACK_LINES, TrackedName
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Script, ScriptLine, Switch
 from keepalive_py.dataclasses import dataclass
@@ -37,7 +37,7 @@ class StateKeywords:
         "track_file", TRACK_LINES, doc="Files (`track_file`) whose number changes the priority.", **TRACK
     )
     track_bfd: tuple[TrackedName, ...] = keyword(
-        "track_bfd", TRACK_LINES, doc="BFD sessions (`bfd_instance`) that must be up.", **TRACK
+        "track_bfd", BFD_LINES, doc="BFD sessions (`bfd_instance`) that must be up.", **TRACK
     )
     track_service: tuple[TrackedName, ...] = keyword(
         "track_service", TRACK_LINES, since="ours",

@@ -27,9 +27,9 @@ from keepalive_py.config.schema.value_types import (
 )
 from keepalive_py.dataclasses import dataclass, field
 
-__all__ = ["TRACK_LINES", "ProcessTracker", "TrackedName", "list_of"]
+__all__ = ["BFD_LINES", "TRACK_LINES", "ProcessTracker", "TrackedName", "list_of"]
 
-MAX_WEIGHT: Final = 253
+MAX_WEIGHT: Final = 254
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +46,7 @@ class TrackLine(Kind):
     """NAME [weight N [reverse|noreverse]]."""
 
     name: str = "name [weight N [reverse|noreverse]]"
+    max_weight: int = MAX_WEIGHT
 
     def parse(self, line: LogicalLine) -> TrackedName:
         name = line.words[0].text
@@ -57,8 +58,13 @@ class TrackLine(Kind):
                 f"`{words[0]}` is not an option of a tracked object",
                 expected="weight N", word=1, used=TrackedName(name),
             )  # fmt: skip
-        weight = Integer(-MAX_WEIGHT, MAX_WEIGHT, clamp=True).read(words[1], 2)
         reverse = {"reverse": True, "noreverse": False}.get(words[2]) if len(words) > 2 else None
+        try:
+            weight = Integer(-self.max_weight, self.max_weight, clamp=True).read(words[1], 2)
+        except BadValue as error:
+            if isinstance(error.used, int):  # it stands for the number, and the block needs a whole line
+                error.used = TrackedName(name, error.used, reverse)
+            raise
         if len(words) > 2 and reverse is None:
             raise BadValue(
                 f"`{words[2]}` is not an option of a weight",
@@ -80,6 +86,7 @@ def list_of(head: Any, entries: list[Any], report: Report) -> list[Any]:
 
 
 TRACK_LINES: Final = Lines(TrackLine(), list_of)
+BFD_LINES: Final = Lines(TrackLine(max_weight=MAX_WEIGHT - 1), list_of)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
