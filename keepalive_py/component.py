@@ -44,6 +44,11 @@ class Component:
         """Return what is wrong now, from what is known already: every request for the status calls it."""
         return ()
 
+    async def prepare_upgrade(self) -> str:
+        """Get ready for an upgrade in place, which may still be refused. Return why it would interrupt the
+        feature, or ""."""
+        return ""
+
     async def release(self, *, keep_table: bool) -> None:
         """Withdraw whatever leads clients to the table. It is emptied next, unless `keep_table`."""
 

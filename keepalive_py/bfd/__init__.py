@@ -7,6 +7,7 @@
 - `speaker`: all sessions of a configuration on an asyncio loop.
 - `thread`: a speaker in a thread of its own, because neighbors end a session after 50 ms without packets.
 - `component`: the checks that depend on sessions.
+- `stand_in`, `handover`: a process that runs the sessions during an upgrade in place.
 
 A session that a new configuration keeps goes on; changed intervals are negotiated by a Poll Sequence.
 

@@ -42,6 +42,13 @@ class Authenticator:
         self._passwords = {key.id: key.secret.encode() for key in instance.keys if key.secret is not None}
         self._signing_id = next(iter(self._passwords), 0)
 
+    def export(self) -> tuple[int, int, float]:
+        return self._sent, self._received, self.sequence_known_until
+
+    def resume(self, saved: tuple[int, int, float]) -> None:
+        """Continue with the sequence numbers of `export`."""
+        self._sent, self._received, self.sequence_known_until = saved
+
     def sign(self, packet: bytes) -> bytes:
         """Return the packet as it is to be sent. Each one gets a number of its own: the meticulous methods
         require that, and the others allow it."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final
 
 from keepalive_py.bfd import SpeakerThread
 from keepalive_py.checkers.bfd import BfdCheck
@@ -13,7 +14,12 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import Unknown, Verdict
-from keepalive_py.system import log
+from keepalive_py.system import log, succession
+from keepalive_py.system.subprocesses import Process, start_python
+from keepalive_py.system.succession import Predecessor
+
+STAND_IN: Final = "keepalive_py.bfd.stand_in"
+START_TIMEOUT: Final = 60.0  # s, of the stand-in
 
 OnVerdict = Callable[[CheckerState, Verdict], None]
 
@@ -35,6 +41,9 @@ class BfdChecks(Component):
         self._on_verdict = on_verdict
         self._checks: dict[str, list[CheckerState]] = {}
         self.on_session: Callable[[str, Verdict], None] = lambda name, verdict: None  # for VRRP
+        self._has_sessions = False
+        self._stand_in: Predecessor | None = None
+        self._process: Process | None = None  # of the stand-in
 
     async def configure(self, config: Config) -> None:
         """Run the sessions that checks and VRRP depend on. Report known states at once, since a check may be
@@ -46,6 +55,9 @@ class BfdChecks(Component):
         self._checks = dict(checks)
         instances = config.bfd_instances
         used = checks.keys() | tracked_sessions(config)
+        self._has_sessions = not used.isdisjoint(instances)
+        if (stand_in := succession.find("BFD")) is not None:
+            self.speaker.resume(stand_in)
         self.speaker.apply({name: instances[name] for name in used if name in instances})
         for name in checks:
             verdict = self.speaker.verdict(name)
@@ -62,12 +74,42 @@ class BfdChecks(Component):
     def status(self) -> dict[str, Any]:
         return {"dropped_packets": self.speaker.dropped_packets()}
 
+    async def prepare_upgrade(self) -> str:
+        """Start the process that runs the sessions between the two programs."""
+        self._dismiss_stand_in()
+        if not self._has_sessions:
+            return ""
+        if why := succession.obstacle():
+            return why
+        try:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                self._process = start_python(STAND_IN, theirs.fileno())
+            self._stand_in = Predecessor(self._process.pid, ours)
+            if await asyncio.wait_for(succession.next_request(ours), START_TIMEOUT):
+                return ""
+            why = "it has ended"
+        except OSError as error:
+            why = error.strerror or "timeout"
+        self._dismiss_stand_in()
+        return f"cannot start the process that continues the BFD sessions: {why}"
+
+    def _dismiss_stand_in(self) -> None:
+        if self._stand_in is not None:
+            self._stand_in.dismiss(cleans_up=False)
+            self._stand_in = None
+
     async def release(self, *, keep_table: bool) -> None:
         self._checks = {}
 
     async def close(self, *, keep_table: bool) -> None:
         self._checks = {}
-        self.speaker.close()
+        if self._stand_in is not None and keep_table:
+            self.speaker.close(self._stand_in.end)
+            self._stand_in.leave("BFD")
+        else:
+            self._dismiss_stand_in()
+            self.speaker.close()
 
 
 def tracked_sessions(config: Config) -> set[str]:

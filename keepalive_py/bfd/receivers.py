@@ -32,11 +32,14 @@ class Receivers:
         self._sockets: dict[Local, socket.socket] = {}
         self._empty_at: dict[Local, float] = {}  # when a socket was last seen empty
 
-    def open(self, loop: Loop, local: Local) -> None:
-        """Open the socket unless it exists. Raise OSError."""
+    def open(self, loop: Loop, local: Local, inherited: socket.socket | None = None) -> None:
+        """Open the socket unless it exists, or use that of another process. Raise OSError."""
         if local not in self._sockets:
-            sock = self._sockets[local] = receiver(local)
+            sock = self._sockets[local] = inherited or receiver(local)
             loop.add_reader(sock, self._read, local, sock)
+
+    def socket_of(self, local: Local) -> socket.socket:
+        return self._sockets[local]
 
     def close_unused(self, loop: Loop | None, used: Collection[Local]) -> None:
         for local in [local for local in self._sockets if local not in used]:

@@ -7,10 +7,10 @@ numbers are those of the RFC. Times are seconds on the clock of the caller.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.wire.bfd import Control, Diagnostic, State, encode
 
 __all__ = ["Session", "Transition"]
@@ -153,6 +153,24 @@ class Session:
         """Return the changes of the state since the last call."""
         changed, self._transitions = self._transitions, []
         return changed
+
+    def export(self) -> dict[str, Any]:
+        """Return the state as JSON values, for a process with the same clock."""
+        return {
+            "state": self.state,
+            "diagnostic": self.diagnostic,
+            "remote": asdict(self.remote),
+            "poll": (self._polling, self._held_tx, self._held_rx),
+            "detect_at": self._detect_at,
+        }
+
+    def resume(self, saved: Mapping[str, Any], now: float) -> None:
+        """Continue with the result of `export`, and send a packet at once."""
+        self.state, self.diagnostic = State(saved["state"]), Diagnostic(saved["diagnostic"])
+        self.remote = Control(**{**saved["remote"], "state": State(saved["remote"]["state"])})
+        self._polling, self._held_tx, self._held_rx = saved["poll"]
+        self._detect_at = saved["detect_at"]
+        self._send(now)
 
     # Intervals.
 

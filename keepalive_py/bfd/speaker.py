@@ -7,12 +7,13 @@ import random
 import secrets
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any, Final
 
 from keepalive_py.bfd.authentication import Authenticator
 from keepalive_py.bfd.filters import Peer
+from keepalive_py.bfd.handover import export_instance, export_verdict, parse_instance, parse_verdict
 from keepalive_py.bfd.receivers import Loop, Receivers
 from keepalive_py.bfd.session import Session
 from keepalive_py.bfd.sockets import Datagram, Local, destination, local_of, sender
@@ -189,9 +190,51 @@ class Speaker:
         runner = self.runners.get(name)
         return None if runner is None else runner.reported
 
-    def close(self) -> None:
-        """Tell every neighbor that its session is administratively down, and close all sockets."""
-        for name in list(self.runners):
+    def export(self) -> tuple[dict[str, Any], list[socket.socket]]:
+        """Return the sessions as JSON values, and their sockets: the source port must stay (RFC 5881 section
+        4), and no packet is lost."""
+        positions: dict[socket.socket, int] = {}
+        sessions = [
+            {
+                "instance": export_instance(runner.instance),
+                "discriminator": runner.session.discriminator,
+                "session": runner.session.export(),
+                "sequences": runner.authenticator.export(),
+                "verdict": export_verdict(runner.reported),
+                "report_down_at": runner.report_down_at,
+                "sender": positions.setdefault(runner.socket, len(positions)),
+                "receiver": positions.setdefault(self._receivers.socket_of(runner.local), len(positions)),
+            }
+            for runner in self.runners.values()
+            if runner.socket is not None
+        ]
+        return {"sessions": sessions}, list(positions)
+
+    def resume(self, state: Mapping[str, Any], sockets: Sequence[socket.socket]) -> None:
+        """Continue with the result of `export`, after `attach` and before `apply`."""
+        assert self._loop is not None
+        for saved in state["sessions"]:
+            instance, now = parse_instance(saved["instance"]), self._clock()
+            session = Session(instance, saved["discriminator"], now, self._random)
+            session.resume(saved["session"], now)
+            runner = self.runners[instance.name] = SessionRunner(instance, session)
+            runner.authenticator.resume(saved["sequences"])
+            runner.socket, runner.report_down_at = sockets[saved["sender"]], saved["report_down_at"]
+            self._discriminators.add(session.discriminator)
+            self._by_neighbor[runner.local, instance.neighbor] = runner
+            self._receivers.open(self._loop, runner.local, sockets[saved["receiver"]])
+            self._after_change(runner)
+            if (verdict := parse_verdict(saved["verdict"])) is not None:
+                self._report_change(runner, verdict)
+        self._schedule_filters()
+
+    def close(self, *, is_continued: bool = False) -> None:
+        """Tell every neighbor that its session is administratively down, unless another process continues it.
+        Close all sockets."""
+        for name, runner in list(self.runners.items()):
+            if is_continued:
+                runner.close()
+                runner.socket = None
             self._remove(name)
         self._close_unused_receivers()
         for timer in (self._retry, self._filter_timer):

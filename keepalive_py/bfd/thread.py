@@ -9,6 +9,7 @@ up most of the 50. Therefore it is shorter while the thread runs.
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
@@ -17,6 +18,8 @@ from typing import Any, Final
 from keepalive_py.bfd.speaker import Report, Speaker
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.health.verdict import Verdict
+from keepalive_py.system import log, succession
+from keepalive_py.system.succession import Predecessor
 from keepalive_py.system.switch_interval import short_switch_interval
 
 __all__ = ["SpeakerThread"]
@@ -48,6 +51,22 @@ class SpeakerThread:
         if self._loop is not None:
             self._loop.call_soon_threadsafe(self._speaker.apply, dict(instances))
 
+    def resume(self, stand_in: Predecessor) -> None:
+        """Take the sessions of a stand-in, before `apply`."""
+        self._start()
+        assert self._loop is not None
+        self._loop.call_soon_threadsafe(self._resume, stand_in)
+
+    def _resume(self, stand_in: Predecessor) -> None:
+        try:
+            self._speaker.resume(*succession.ask(stand_in.end, succession.TAKE))
+        except OSError as error:
+            self._home.call_soon_threadsafe(
+                log.warning, f"Cannot continue the BFD sessions: {error}; starting them again"
+            )
+        finally:
+            self._home.call_soon_threadsafe(lambda: stand_in.dismiss(cleans_up=False))
+
     def verdict(self, name: str) -> Verdict | None:
         """Return what was last reported of an instance."""
         return self._speaker.verdict(name)
@@ -56,11 +75,12 @@ class SpeakerThread:
         """Return how many packets were dropped since the start, by reason."""
         return dict(self._speaker.discarded)
 
-    def close(self) -> None:
-        """Tell every neighbor, and wait for the end of the thread, at most STOP_TIMEOUT."""
+    def close(self, successor: socket.socket | None = None) -> None:
+        """Give the sessions to a successor, or tell every neighbor. Wait for the end of the thread, at most
+        STOP_TIMEOUT."""
         if self._loop is None or self._thread is None:
             return
-        self._loop.call_soon_threadsafe(self._stop)
+        self._loop.call_soon_threadsafe(self._stop, successor)
         self._thread.join(STOP_TIMEOUT)
         self._switch_interval.close()
         self._loop = self._thread = None
@@ -77,9 +97,10 @@ class SpeakerThread:
         loop.run_forever()
         loop.close()
 
-    def _stop(self) -> None:
+    def _stop(self, successor: socket.socket | None) -> None:
         assert self._loop is not None
-        self._speaker.close()
+        is_continued = successor is not None and succession.answer(successor, *self._speaker.export())
+        self._speaker.close(is_continued=is_continued)
         self._loop.stop()
 
     def _report_in_home(self, name: str, verdict: Verdict) -> None:

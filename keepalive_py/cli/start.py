@@ -133,11 +133,9 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
             if not options.foreground:
                 os.chdir("/")
         elif not options.foreground and (daemon := process.into_background()):
-            for pid_file in held:
-                pid_file.write(daemon)
+            write_pid(held, daemon)
             os._exit(EXIT_OK)  # without cleanup: the daemon now owns the pid files
-        for pid_file in held:
-            pid_file.write(os.getpid())
+        write_pid(held, os.getpid())
         return run_daemon(options, ready, files)
     except (AlreadyRunning, TableManaged):
         raise
@@ -152,6 +150,15 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
     finally:
         for pid_file in held:
             pid_file.remove()
+
+
+def write_pid(files: Sequence[PidFile], pid: int) -> None:
+    """A full disk does not stop the daemon: the locks keep a second one away."""
+    for pid_file in files:
+        try:
+            pid_file.write(pid)
+        except OSError as error:
+            log.warning(f"Cannot write {pid_file.path}: {error.strerror}; running without it")
 
 
 def other_managers(options: Options, ready: LoadedConfig) -> list[Manager]:

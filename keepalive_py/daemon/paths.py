@@ -49,7 +49,7 @@ def paths(options: Options, settings: GlobalDefs) -> Paths:
         vrrp_data=settings.state_dump_file or f"{data}{suffix}.data",
         vrrp_json=f"{data}{suffix}.json",
         vrrp_statistics=f"{data}{suffix}.stats",
-        vrrp_pid=options.vrrp_pid_file or pid_path("keepalived_vrrp", settings, namespace),
+        vrrp_pid=options.vrrp_pid_file or pid_path("vrrp", settings, namespace),
         control=control_path(options, settings, namespace),
     )
 

@@ -55,6 +55,7 @@ from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
+from keepalive_py.system.orphans import reap_orphans
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import cancel_and_wait
@@ -109,8 +110,9 @@ class DaemonRuntime:
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
         self.start_task(self.reloader.run(), "reload")
         wait_turn = self.components.get(ClusterComponent).wait_turn
-        self.start_task(self.upgrades.serve(self.reloader, wait_turn), "upgrade")
+        self.start_task(self.upgrades.serve(self.reloader, wait_turn, self.components), "upgrade")
         self.start_task(self.notify_watchdog(), "watchdog")
+        self.start_task(reap_orphans(), "orphans")
         log.info("Startup complete")
         await self.stopping.wait()
         await self.stop()
@@ -146,7 +148,10 @@ class DaemonRuntime:
         )  # fmt: skip
         notifier = Notifier(self.create_launcher(engine), account, log.warning, time.time)
         vrrp_options = VrrpOptions(
-            self.state, self.paths.vrrp_pid, lambda: self.upgrades.is_accepted or self.options.keep_vips
+            self.state,
+            self.paths.vrrp_pid,
+            lambda: self.upgrades.is_accepted or self.options.keep_vips,
+            lambda: self.upgrades.is_accepted,
         )
         requests = ConfigRequests(self.reloader)
         backend = self.backend = ControlBackend(balancer, components, requests, self.started_at)

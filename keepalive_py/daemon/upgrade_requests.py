@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
+from keepalive_py.component import Component
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
 
@@ -17,7 +18,12 @@ class UpgradeRequests:
         self.is_accepted = False
         self._stopping = stopping
 
-    async def serve(self, reloader: Reloader, wait_turn: Callable[[], Awaitable[None]]) -> None:
+    async def serve(
+        self,
+        reloader: Reloader,
+        wait_turn: Callable[[], Awaitable[None]],
+        components: Iterable[Component] = (),
+    ) -> None:
         """Refuse an upgrade if the new program or the present configuration has errors.
 
         `wait_turn` returns when no other node of the cluster is upgraded."""
@@ -27,6 +33,8 @@ class UpgradeRequests:
             log.info("Upgrading ...")
             try:
                 why = reloader.rejection_reason(await reloader.load()) or await upgrade.obstacle()
+                for component in components:
+                    why = why or await component.prepare_upgrade()
             except Exception as error:  # the boundary: a bug must not end the load balancer
                 log.internal_error("upgrade", error)
                 continue

@@ -19,13 +19,19 @@ from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry, LinkEntry
 from keepalive_py.kernel.links import ADDRESS_GROUPS, LINK_GROUP
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
-from keepalive_py.net import Address
 
 MAX_MESSAGES: Final = 200  # of one turn of the event loop; they take less than a millisecond
 MAX_DUMP_ATTEMPTS: Final = 5
 NLM_F_DUMP_INTR: Final = 0x10
 LINK_MESSAGES: Final = (wire.RTM_NEWLINK, wire.RTM_DELLINK)
 ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
+
+# Index of the link, packed address and prefix length. These hash ten times faster than an `Address`.
+Place = tuple[int, bytes, int]
+
+
+def place_of(entry: AddressEntry) -> Place:
+    return entry.ifindex, entry.address.packed, entry.length
 
 
 class DeletedAddress(NamedTuple):
@@ -44,6 +50,7 @@ class Changes:
     links: set[str] = field(default_factory=set)  # names; also if only their addresses changed
     deleted: list[DeletedAddress] = field(default_factory=list)
     overflowed: bool = False
+    has_link_events: bool = False  # not only addresses have changed
 
 
 class InterfaceTable:
@@ -53,14 +60,17 @@ class InterfaceTable:
         self.on_change = on_change
         self.links: dict[str, LinkEntry] = {}
         self.names: dict[int, str] = {}
-        self.addresses: dict[int, dict[tuple[Address, int], AddressEntry]] = {}  # in the order of the kernel
+        self.addresses: dict[int, dict[Place, AddressEntry]] = {}  # in the order of the kernel
+        self.places: dict[Place, AddressEntry] = {}  # those of all links
         self._socket: NetlinkSocket | None = None
         self._messages: Iterator[Message | None] = iter(())
         self._delay: asyncio.TimerHandle | None = None
+        self._next_read: asyncio.Handle | None = None
 
     def open(self) -> None:
         """Read the table and follow its changes. Raises KernelError, WireError, OSError."""
         self._socket = NetlinkSocket(NETLINK_ROUTE, groups=LINK_GROUP | ADDRESS_GROUPS)
+        self._messages = self._socket.notifications()
         self._read_all()
         asyncio.get_running_loop().add_reader(self._socket, self.read_changes)
 
@@ -83,16 +93,28 @@ class InterfaceTable:
             self._socket.close()
             self._socket = None
 
-    def on_interface(self, name: str) -> dict[tuple[Address, int], AddressEntry]:
-        """Return the addresses of an interface by address and prefix length."""
+    def on_interface(self, name: str) -> dict[Place, AddressEntry]:
+        """Return the addresses of an interface."""
         link = self.links.get(name)
         return {} if link is None else self.addresses.get(link.ifindex, {})
 
-    def read_changes(self) -> None:
-        """Apply the notifications that have arrived, up to MAX_MESSAGES. The rest follows next turn."""
+    def put_address(self, entry: AddressEntry) -> None:
+        """Enter an address. The kernel announces an IPv6 address some time after it has accepted it."""
+        place = place_of(entry)
+        self.places[place] = self.addresses.setdefault(entry.ifindex, {})[place] = entry
+
+    def drop_address(self, place: Place) -> bool:
+        """Forget an address, and tell whether it was known."""
+        self.addresses.get(place[0], {}).pop(place, None)
+        return self.places.pop(place, None) is not None
+
+    def read_changes(self) -> bool:
+        """Apply the notifications that have arrived, up to MAX_MESSAGES. Return False if more follow in the
+        next turn."""
         if self._socket is None:
-            return
+            return True
         changes = Changes()
+        is_current = True
         for _ in range(MAX_MESSAGES):
             message = next(self._messages, self._END)
             if message is self._END:
@@ -103,18 +125,25 @@ class InterfaceTable:
             else:
                 self._apply(message, changes)
         else:
-            asyncio.get_running_loop().call_soon(self.read_changes)
+            is_current = False
+            if self._next_read is not None:
+                self._next_read.cancel()
+            self._next_read = asyncio.get_running_loop().call_soon(self.read_changes)
         if changes.overflowed:
+            self._socket.drain()  # what is queued is older than the lost notifications
+            self._messages = self._socket.notifications()
+            changes.has_link_events = True
             changes.links |= self.links.keys()
             self._read_all()
             changes.links |= self.links.keys()
         if changes.links or changes.deleted:
             self.on_change(changes)
+        return is_current
 
     _END: Final = Message(0, 0, 0, memoryview(b""))
 
     def _read_all(self) -> None:
-        self.links, self.names, self.addresses = {}, {}, {}
+        self.links, self.names, self.addresses, self.places = {}, {}, {}, {}
         ignored = Changes()
         with NetlinkSocket(NETLINK_ROUTE) as channel:
             for kind in (wire.RTM_GETLINK, wire.RTM_GETADDR):
@@ -132,6 +161,7 @@ class InterfaceTable:
                 self._apply_address(entry, message, changes)
 
     def _apply_link(self, link: LinkEntry, exists: bool, changes: Changes) -> None:
+        changes.has_link_events = True
         old = self.names.pop(link.ifindex, None)
         if old is not None:
             changes.links.add(old)
@@ -141,14 +171,14 @@ class InterfaceTable:
             self.names[link.ifindex] = link.name
             changes.links.add(link.name)
         else:
-            self.addresses.pop(link.ifindex, None)
+            for place in self.addresses.pop(link.ifindex, ()):
+                del self.places[place]
 
     def _apply_address(self, entry: AddressEntry, message: Message, changes: Changes) -> None:
-        entries = self.addresses.setdefault(entry.ifindex, {})
         name = self.names.get(entry.ifindex, "")
         if message.type == wire.RTM_NEWADDR:
-            entries[entry.address, entry.length] = entry
-        elif entries.pop((entry.address, entry.length), None) is not None:
+            self.put_address(entry)
+        elif self.drop_address(place_of(entry)):
             changes.deleted.append(DeletedAddress(name, entry, message.port))
         changes.links.add(name)
 

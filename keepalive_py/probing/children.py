@@ -123,13 +123,18 @@ class Launcher:
             await asyncio.sleep(0.02)
             run_once()
 
-    def _start(self, script: Script) -> Process:
+    def credentials_of(self, script: Script) -> Credentials | None:
+        """Return those of a script, or None for the daemon's. Raises LocalProbeError."""
         try:
             credentials = self._resolve(script)
         except LookupError as error:
             raise LocalProbeError(Reason.LOCAL_ERROR, f"{script.command}: {error}") from None
         if credentials is not None and (credentials.uid, credentials.gid) == (os.geteuid(), os.getegid()):
             credentials = None
+        return credentials
+
+    def _start(self, script: Script) -> Process:
+        credentials = self.credentials_of(script)
         try:
             if credentials is not None and (chroot := coreutils_chroot()):
                 _check_executable(script.argv[0])
@@ -205,7 +210,12 @@ class Child:
         self._on_exit: OnExit | None = on_exit
         self.slot = NOT_SCHEDULED
         reactor.add(end, self)
-        reactor.wheel.put(self, reactor.clock() + timeout)
+        self._set_deadline(reactor.clock() + timeout)
+
+    def _set_deadline(self, when: float) -> None:
+        """Set the timer, too: the caller may be outside of a round of the engine."""
+        self._reactor.wheel.put(self, when)
+        self._reactor.set_timer(at_once=False)
 
     def cancel(self) -> None:
         """Stop the child without calling `on_exit`."""
@@ -218,7 +228,7 @@ class Child:
         self._is_timed_out = True
         self.kill(signal.SIGTERM if self._kills == 0 else signal.SIGKILL)
         delays = self._launcher.kill_sequence
-        self._reactor.wheel.put(self, now + delays[min(self._kills, len(delays) - 1)])
+        self._set_deadline(now + delays[min(self._kills, len(delays) - 1)])
         self._kills += 1
 
     def kill(self, number: signal.Signals) -> None:

@@ -89,13 +89,13 @@ def start(
     )  # fmt: skip
 
 
-def start_python(module: str, descriptor: int) -> Process:
+def start_python(module: str, descriptor: int, *others: int) -> Process:
     """Start a module of this program as a process that inherits `descriptor` and gets its number as argument.
-    Raises OSError."""
+    It inherits `others`, too. Raises OSError."""
     environment = {**tool_environment(), "PYTHONPATH": PACKAGE_PARENT}
     return subprocess.Popen(
         [sys.executable, "-P", "-m", module, str(descriptor)],
-        env=environment, stdout=DEVNULL, cwd="/", pass_fds=[descriptor], **CLEAN,
+        env=environment, stdout=DEVNULL, cwd="/", pass_fds=[descriptor, *others], **CLEAN,
     )  # fmt: skip
 
 

@@ -100,6 +100,15 @@ class Channel(asyncio.Protocol):
         if self._transport is not None:
             self._transport.close()
 
+    async def detach(self) -> socket.socket | None:
+        """Close, but keep the connection and return it; None if it has ended."""
+        if self._transport is None or self._transport.is_closing():
+            return None
+        end: socket.socket = self._transport.get_extra_info("socket").dup()
+        self.close()
+        await self.wait_closed()
+        return end
+
     async def wait_closed(self) -> None:
         await self._closed.wait()
 
@@ -139,6 +148,7 @@ class WorkerProcess:
         self.on_start = on_start
         self.restarts = 0
         self.is_stopping = False
+        self.descriptors: tuple[int, ...] = ()  # that the process inherits
         self._channel: Channel | None = None
         self._process: Process | None = None
         self._started_at = 0.0
@@ -158,7 +168,7 @@ class WorkerProcess:
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                self._process = start_python(self.module, theirs.fileno())
+                self._process = start_python(self.module, theirs.fileno(), *self.descriptors)
             except OSError:
                 ours.close()
                 raise
@@ -177,6 +187,20 @@ class WorkerProcess:
         """Send a message. It is lost if the worker is being restarted: `on_start` has to send the state."""
         if self._channel is not None:
             self._channel.send(message)
+
+    @property
+    def is_connected(self) -> bool:
+        return self._channel is not None
+
+    def kill(self) -> None:
+        """End a worker that hangs. It is started again."""
+        if self._process is not None:
+            self._process.kill()
+
+    async def detach(self) -> socket.socket | None:
+        """Leave the worker running, and return the connection to it."""
+        self.is_stopping = True
+        return None if self._channel is None else await self._channel.detach()
 
     async def stop(self) -> None:
         """Wait until the worker has ended. The owner first asks it to stop by a message of its own."""

@@ -4,8 +4,8 @@ Both run in the event loop of the VRRP process. `vrrp/interface/` implements `In
 `InterfaceEvent` values; the protocol decides who is master and calls the methods.
 
 Adverts go out of the same loop, so no method and no callback may keep it for more than 3 ms: longer work
-continues in the loop. The order of calls for one instance is kept. The interface side logs its errors and
-retries; it never raises them.
+continues in the loop. A call only says what is wanted, and one writer makes the host fit. The interface side
+logs its errors and retries; it never raises them.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ class InterfaceSettings:
     default_interface: str = "eth0"
     garp_intervals: tuple[tuple[str, float], ...] = ()
     na_intervals: tuple[tuple[str, float], ...] = ()
+    garp_repeats: tuple[tuple[str, int], ...] = ()  # frames for an address that was added, by instance
     nftables_table: str = "keepalived"
     vmac_prefix: str = "vrrp"
     vmac_address_prefix: str = "vrrp"
@@ -63,7 +64,12 @@ class InstanceStateLost:
     what: str  # for the log: `IP 192.0.2.1`
 
 
-InterfaceEvent = LinkChanged | InstanceStateLost
+@dataclass(frozen=True, slots=True)
+class HostChanged:
+    """`InterfaceState.is_prepared` or a result of `fault_of` has changed."""
+
+
+InterfaceEvent = LinkChanged | InstanceStateLost | HostChanged
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,19 +87,21 @@ class InterfaceState(Protocol):
     """Addresses, routes, rules and links of the host. The constructor takes `on_event`, a function of an
     `InterfaceEvent`."""
 
-    async def configure(
+    @property
+    def is_prepared(self) -> bool:
+        """Tell whether VMACs and static addresses of the last configuration are set, as far as possible."""
+
+    def fault_of(self, instance: VrrpInstance) -> str:
+        """Return why the instance cannot have its addresses on this host, or ""."""
+
+    def configure(
         self,
         settings: InterfaceSettings,
         masters: Collection[str] = (),
         renamed: Mapping[str, str] = NOT_RENAMED,
     ) -> None:
-        """Make the host fit: create and delete VMACs, set static addresses, routes and rules.
-
-        The first call removes what a crash has left, except the state of `masters`: instances (by name) that
-        were masters in the previous process and continue. A later call changes the state of instances that
-        have it by the difference of old and new instance. `renamed` has the new names of instances by the old
-        one.
-        """
+        """Use these settings from now on. `masters`: instances (by name) that were masters in the previous
+        process and continue. `renamed` has the new names of instances by the old one."""
 
     def add_instance_state(self, instance: VrrpInstance) -> None:
         """Set the rules of `no_accept`, all addresses, routes and rules of a new master."""

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final
@@ -22,28 +20,24 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
-from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system import log, succession
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.worker import WorkerProcess
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.handover import find_offered_masters, load_masters, save_masters
-from keepalive_py.vrrp.notifications import Notifications
+from keepalive_py.vrrp.notifications import Notifications, spare_scripts
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.settings import match_routers
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
-from keepalive_py.vrrp.scheduling import hasten_start
+from keepalive_py.vrrp.routers.saved import match_saved
 from keepalive_py.vrrp.settings import build_settings
+from keepalive_py.vrrp.supervisor import Supervisor
 from keepalive_py.vrrp.trackers.all_trackers import AllTrackers
 
 __all__ = ["VrrpComponent"]
 
-MODULE: Final = "keepalive_py.vrrp.process"
-STATUS_INTERVAL: Final = 1.0  # s
 STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
 REFUSAL_TIME: Final = 30.0  # s for which a refused advert is a problem
-STOP_TIMEOUT: Final = 4.0  # s
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 
 
@@ -55,6 +49,7 @@ class VrrpOptions:
     state: StateDirectory
     pid_file: str = ""
     keeps_addresses: Callable[[], bool] = lambda: False
+    is_upgrading: Callable[[], bool] = lambda: False
 
 
 class VrrpComponent(Component):
@@ -79,15 +74,16 @@ class VrrpComponent(Component):
         self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, bfd, services, self._send_values)
         self._on_role = on_role
         self._settings = VrrpSettings()
-        self._worker: WorkerProcess | None = None
+        self._worker: Supervisor | None = None
+        self._launcher = launcher
+        self._scripts = messages.SpareScripts()
+        self._ticks = 0
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
         self._inherited: tuple[str, ...] = ()
         self._node = node
-        self._stopped = asyncio.Event()
         self._status_request: asyncio.TimerHandle | None = None
-        self._status_task: asyncio.Task[None] | None = None
 
     @property
     def is_active(self) -> bool:
@@ -97,20 +93,19 @@ class VrrpComponent(Component):
         """Start the process with the first instance, and change or end what runs."""
         before, self._settings = self._settings, build_settings(config)
         self._notifications.configure(config)
+        self._scripts = spare_scripts(config, self._launcher)
+        if self._settings.is_used and self._worker is None:
+            await self._start_worker(config)
+            return
         self._trackers.configure(config, self._settings)
         if not self._settings.is_used:
+            Supervisor.dismiss_predecessor()
             await self._stop_worker(keep=False)
-        elif self._worker is None:
-            self._inherited = await asyncio.to_thread(find_offered_masters, config.vrrp_instances)
-            self._masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
-            for name in self._masters:
-                self._on_role(name, True)
-            self._worker = WorkerProcess("VRRP", MODULE, self._on_message, self._on_start)
-            await self._worker.start()
-            self._status_task = asyncio.create_task(self._read_status(), name="VRRP status")
-        else:
+        elif self._worker is not None:
             self._rename(match_routers(before.routers, self._settings.routers))
-            self._worker.send(messages.Configure(self._settings, yielding=self._yielding()))
+            values = self._trackers.values
+            self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
+            self._worker.send(self._scripts)
             if config.global_defs.fifo_write_vrrp_states_on_reload:
                 self._notifications.repeat_states(self._instances)
 
@@ -132,8 +127,8 @@ class VrrpComponent(Component):
         if self._worker is None:
             return {}
         return {
-            "pid": self._worker.pid,
-            "restarts": self._worker.restarts,
+            "pid": self._worker.process.pid,
+            "restarts": self._worker.process.restarts,
             "drained": str(self._node.drains.of(None, time.time()) or ""),
             "instances": list(self._instances.values()),
             "groups": dict(self._groups),
@@ -142,6 +137,13 @@ class VrrpComponent(Component):
     def clear_statistics(self) -> None:
         if self._worker is not None:
             self._worker.send(messages.RequestStatus(clears_statistics=True))
+
+    async def prepare_upgrade(self) -> str:
+        if self._worker is None:
+            return ""
+        if not await self._worker.wait_for_answer():
+            return "the VRRP process does not answer"
+        return succession.obstacle()
 
     async def release(self, *, keep_table: bool) -> None:
         """Hand the addresses over before the services end."""
@@ -172,6 +174,8 @@ class VrrpComponent(Component):
             self._worker.send(messages.YieldMastership(self._yielding()))
 
     def problems(self) -> Iterator[Problem]:
+        if self._worker is not None:
+            yield from self._worker.problems()
         for name, addresses in self._addresses_by_instance().items():
             status, where = self._instances.get(name, {}), f"vrrp_instance {name}"
             faults = dict(status.get("faults", {}))
@@ -205,54 +209,56 @@ class VrrpComponent(Component):
 
     # ------------------------------------------------------------ the process
 
+    async def _start_worker(self, config: Config) -> None:
+        """Start the process, with all that is known of the program before this one."""
+        worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file)
+        self._inherited = await asyncio.to_thread(find_offered_masters, config.vrrp_instances)
+        masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
+        routers = self._settings.routers
+        states = dict.fromkeys(masters, "MASTER")
+        values: dict[TrackedObject, int | None] = {
+            (each.kind, each.name): None
+            for router in routers
+            if router.name in masters
+            for each in router.trackers
+        }
+        if saved := await worker.look_at_predecessor():
+            states = {name: router["state"] for name, router in match_saved(saved, routers).items()}
+            values = {(kind, name): value for kind, name, value in saved["values"]}
+        self._masters = {name for name, state in states.items() if state == "MASTER"}
+        for name in states:
+            self._on_role(name, name in self._masters)
+        self._trackers.configure(config, self._settings, values)
+        self._worker = worker
+        await worker.start()
+
     async def _stop_worker(self, *, keep: bool) -> None:
         worker, self._worker = self._worker, None
-        if worker is None:
-            return
-        if self._status_task is not None:
-            self._status_task.cancel()
-        self._stopped.clear()
-        worker.is_stopping = True
-        worker.send(messages.Stop(keep))
-        try:
-            async with asyncio.timeout(STOP_TIMEOUT):
-                await self._stopped.wait()
-        except TimeoutError:
-            log.warning("The VRRP process did not stop in time: virtual addresses may remain")
-        await worker.stop()
-        if self._options.pid_file:
-            with contextlib.suppress(OSError):
-                os.unlink(self._options.pid_file)
+        if worker is not None:
+            await (
+                worker.leave_running() if keep and self._options.is_upgrading() else worker.stop(keep=keep)
+            )
         self._instances, self._groups = {}, {}
 
-    def _on_start(self) -> None:
-        """Send the whole state. After a crash the addresses are still set, and masters continue."""
-        assert self._worker is not None
-        if self._worker.pid is not None:
-            hasten_start(self._worker.pid)
-        directory, masters = self._options.state.path, tuple(sorted(self._masters))
-        self._worker.send(
-            messages.Configure(self._settings, masters, directory, self._yielding(), self._inherited)
-        )
-        self._worker.send(messages.TrackerValues(tuple(self._trackers.values.items())))
-        self._write_pid(f"{self._worker.pid}\n")
-
-    def _write_pid(self, text: str) -> None:
-        if self._options.pid_file:
-            try:
-                write_atomic(self._options.pid_file, text.encode())
-            except OSError as error:
-                log.warning(f"Cannot write {self._options.pid_file}: {error.strerror}")
+    def _greeting(self, predecessor: int | None) -> Iterator[object]:
+        """Yield the whole state. After a crash the addresses are still set, and masters continue."""
+        yield messages.Configure(
+            self._settings, tuple(sorted(self._masters)), self._options.state.path, self._yielding(),
+            self._inherited, self._trackers.values, predecessor,
+        )  # fmt: skip
+        yield self._scripts
+        yield messages.RequestStatus()
 
     def _send_values(self, values: Sequence[tuple[TrackedObject, int]]) -> None:
         if self._worker is not None:
             self._worker.send(messages.TrackerValues(tuple(values)))
 
-    async def _read_status(self) -> None:
-        while True:
-            await asyncio.sleep(max(STATUS_INTERVAL, len(self._settings.routers) / INSTANCES_PER_SECOND))
-            if self._worker is not None:
-                self._worker.send(messages.RequestStatus())
+    def _on_tick(self) -> None:
+        self._trackers.on_tick()
+        self._ticks += 1
+        if self._worker is not None and self._ticks * INSTANCES_PER_SECOND >= len(self._settings.routers):
+            self._ticks = 0
+            self._worker.send(messages.RequestStatus())
 
     def _on_message(self, message: object) -> None:
         if isinstance(message, messages.StateChanged):
@@ -271,9 +277,10 @@ class VrrpComponent(Component):
                 reason="refused", instance=message.instance, address=message.address,
             )  # fmt: skip
         elif isinstance(message, messages.Status):
+            is_first = not self._instances  # instances that continue report no change
             self._instances, self._groups = dict(message.instances), message.groups
-        elif isinstance(message, messages.Stopped):
-            self._stopped.set()
+            if is_first and self._instances:
+                self._node.on_change()
 
     def _on_state(self, change: messages.StateChanged) -> None:
         name, state = change.instance, change.state
@@ -299,5 +306,5 @@ class VrrpComponent(Component):
 
     def _request_status(self) -> None:
         self._status_request = None
-        if self._worker is not None and not self._worker.is_stopping:
+        if self._worker is not None:
             self._worker.send(messages.RequestStatus())

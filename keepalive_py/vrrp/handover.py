@@ -1,6 +1,7 @@
 """The masters of a program that ends, for the one that replaces it: their addresses stay.
 
-Our own daemon saves them in its state directory. For keepalived, `keepalive-ctl takeover` listens on an
+Our own daemon saves them in its state directory; an upgrade in place needs that only if the old VRRP process
+does not go on (see `system.succession`). For keepalived, `keepalive-ctl takeover` listens on an
 abstract Unix socket (unix(7)) for each: that needs no common directory, and ends with the command.
 """
 
@@ -15,27 +16,30 @@ from typing import Final
 
 from keepalive_py.dataplane.table_managers import find_listener
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
 
 __all__ = ["find_offered_masters", "load_masters", "offer_master", "save_masters"]
 
-FILE: Final = "vrrp-masters.json"
+FILE: Final = Format("vrrp-masters.json", 2)
 MAX_HANDOVER_TIME: Final = 60.0  # s between two programs: a large configuration or a busy host takes long
 
 
 def save_masters(state: StateDirectory, masters: Collection[str]) -> None:
     """Blocks, as `load_masters` does."""
-    state.write_json(FILE, {"at": time.monotonic(), "masters": sorted(masters)})
+    state.save(FILE, {"at": time.monotonic(), "masters": sorted(masters)})
 
 
 def load_masters(state: StateDirectory) -> set[str]:
     """Return the masters of the program that this one replaces, if that was a moment ago."""
-    saved = state.read_json(FILE)
-    if not saved:
+    masters = state.load(FILE, _parse)
+    state.remove(FILE.name)
+    return masters or set()
+
+
+def _parse(saved: Json) -> set[str]:
+    if not saved or not 0 <= time.monotonic() - typed(saved["at"], float) < MAX_HANDOVER_TIME:
         return set()
-    state.write_json(FILE, {})
-    at, masters = saved.get("at"), saved.get("masters")
-    is_recent = isinstance(at, float) and 0 <= time.monotonic() - at < MAX_HANDOVER_TIME
-    return set(map(str, masters)) if is_recent and isinstance(masters, list) else set()
+    return {typed(name, str) for name in typed(saved["masters"], list)}
 
 
 def offer_master(instance: str) -> socket.socket:

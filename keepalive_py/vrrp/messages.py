@@ -10,8 +10,9 @@ from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 
 __all__ = [
-    "AdvertRefused", "Configure", "GroupChanged", "LowerPriorityReceived", "PriorityChanged", "RequestStatus",
-    "StateChanged", "Status", "Stop", "Stopped", "TrackerValues", "YieldMastership",
+    "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat", "LowerPriorityReceived",
+    "PriorityChanged", "RequestStatus", "SpareScripts", "StateChanged", "Status", "Stop", "Stopped",
+    "TrackerValues", "YieldMastership",
 ]  # fmt: skip
 
 
@@ -19,17 +20,51 @@ __all__ = [
 
 
 @dataclass(frozen=True, slots=True)
+class Command:
+    """A script with the numbers of its user and groups. None: those of the daemon."""
+
+    argv: tuple[str, ...]
+    user: int | None = None
+    group: int | None = None
+    groups: tuple[int, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SpareScripts:
+    """The notify scripts for a time without the main process: by INSTANCE or GROUP and name, then by state.
+    That of `notify` has the state ""."""
+
+    commands: Mapping[tuple[str, str], Mapping[str, Command]] = field(default_factory=dict)
+    environment: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """The main process works, and has handled so many changes of state. The VRRP process sends it back."""
+
+    handled: int
+
+
+@dataclass(frozen=True, slots=True)
+class GoOn:
+    """Answer with `Stopped`, but go on until the next program takes over (see `system.succession`)."""
+
+
+@dataclass(frozen=True, slots=True)
 class Configure:
     """Use these settings. `masters`: instances that were masters in the previous process and continue.
     `state_directory`: "" if nothing is saved. `yielding`: see YieldMastership; it has to be known at the
     start, because a router with priority 255 is master at once. `inherited`: masters that were taken over
-    from keepalived."""
+    from keepalived. `values`: all known results of tracked objects. `predecessor`: the descriptor of the
+    socket to the process that this one continues."""
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
     state_directory: str = ""
     yielding: Mapping[str, str] = field(default_factory=dict)
     inherited: tuple[str, ...] = ()
+    values: Mapping[TrackedObject, int] = field(default_factory=dict)
+    predecessor: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,14 @@
 """Notify scripts, FIFO lines and mails of VRRP.
 
 Scripts of one instance run one after the other. One that has not started yet is dropped when a newer state is
-there, so that the last script is always that of the present state.
+there, so that the last script is always that of the present state. A script that keeps running holds
+the next one back for a short time only.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -18,11 +20,15 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed, Running
+from keepalive_py.probing.children import Launcher
+from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.system.subprocesses import script_environment
 from keepalive_py.vrrp import messages
 
-__all__ = ["Notifications"]
+__all__ = ["Notifications", "spare_scripts"]
 
-MAX_WAIT: Final = 60.0  # s for a script, after which the next one starts beside it
+MAX_WAIT: Final = 5.0  # s for a script, after which the next one starts beside it
+URGENT_WAIT: Final = 0.5  # s if the mastership has ended: the next script may have to stop a service
 TITLES: Final = {"INSTANCE": "VRRP Instance", "GROUP": "VRRP Group"}
 SUBJECTS: Final = {"STOP": "Stopping", "DELETED": "Deleted"}
 BODIES: Final = {
@@ -43,14 +49,26 @@ class ScriptQueue:
     current: list[Script] = field(default_factory=list)
     is_running: bool = False
     timer: asyncio.TimerHandle | None = None
+    max_wait: float = MAX_WAIT
+    started: int = 0  # number of scripts
+    started_at: float = 0.0
 
-    def add(self, scripts: list[Script], *, replaces: bool = True) -> None:
+    def add(self, scripts: list[Script], *, replaces: bool = True, is_urgent: bool = False) -> None:
         """Run the scripts of a new state after the present ones."""
         if replaces:
             self.waiting.clear()
+            self.max_wait = URGENT_WAIT if is_urgent else MAX_WAIT
         self.waiting.append(scripts)
-        if not self.is_running:
+        if self.is_running:
+            self._set_timer()
+        else:
             self._run_next()
+
+    def _set_timer(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        wait = self.max_wait if self.waiting else MAX_WAIT
+        self.timer = asyncio.get_running_loop().call_at(self.started_at + wait, self._run_next)
 
     def _run_next(self) -> None:
         if self.timer is not None:
@@ -66,17 +84,12 @@ class ScriptQueue:
             self._start(self.current.pop(0))
 
     def _start(self, script: Script) -> None:
-        finished = False
+        number = self.started = self.started + 1
+        self.started_at = asyncio.get_running_loop().time()
 
         def on_exit() -> None:
-            nonlocal finished
-            if not finished:
-                finished = True
+            if number == self.started:
                 self._run_next()
-
-        def on_timeout() -> None:
-            self.warn(f"Notify script {script.command} runs for {MAX_WAIT:g} s: starting the next one")
-            on_exit()
 
         try:
             self.is_running = True
@@ -85,8 +98,8 @@ class ScriptQueue:
             self.is_running = False
             self.warn(f"Call of script {script.command} failed: {failure}")
         else:
-            if not finished:
-                self.timer = asyncio.get_running_loop().call_later(MAX_WAIT, on_timeout)
+            if self.is_running:
+                self._set_timer()
 
 
 class Notifications:
@@ -140,7 +153,7 @@ class Notifications:
         self._write(kind, name, state, priority)
         scripts = list(scripts_for(block, kind, name, state, priority))
         if scripts:
-            self._queue(kind, name).add(scripts)
+            self._queue(kind, name).add(scripts, is_urgent=state != "MASTER")
         self._send_mail(kind, name, block, state)
 
     def _queue(self, kind: str, name: str) -> ScriptQueue:
@@ -179,3 +192,21 @@ def scripts_for(block: StateKeywords, kind: str, name: str, state: str, priority
         arguments = (kind, name, state, str(priority))
         scripts.append(replace(block.notify, argv=(*block.notify.argv, *arguments)))
     return scripts
+
+
+def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
+    """Return what the VRRP process needs to run the scripts without this process."""
+    blocks: dict[tuple[str, str], StateKeywords] = {
+        **{("INSTANCE", name): block for name, block in config.vrrp_instances.items()},
+        **{("GROUP", name): block for name, block in config.vrrp_groups.items()},
+    }
+    commands: dict[tuple[str, str], dict[str, messages.Command]] = {}
+    for key, block in blocks.items():
+        for state in ("MASTER", "BACKUP", "FAULT", "STOP", ""):
+            script = getattr(block, f"notify_{state.lower()}") if state else block.notify
+            if script is not None:
+                with contextlib.suppress(LocalProbeError):  # without its account it never runs
+                    user = launcher.credentials_of(script)
+                    numbers = () if user is None else (user.uid, user.gid, user.groups)
+                    commands.setdefault(key, {})[state] = messages.Command(script.argv, *numbers)
+    return messages.SpareScripts(commands, script_environment() if commands else {})

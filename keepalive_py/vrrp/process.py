@@ -1,7 +1,8 @@
 """The VRRP process. The main process starts it with `python -m`, and sends it `messages`.
 
 It has a process of its own so that adverts leave on time while the main process loads a large configuration.
-If the main process ends, this one gives up its addresses.
+If the main process ends, this one gives up its addresses. In an upgrade it goes on until the VRRP process of
+the new program takes its state.
 """
 
 from __future__ import annotations
@@ -10,16 +11,22 @@ import asyncio
 import contextlib
 import ctypes
 import gc
+import importlib
+import os
+import socket
 import sys
 from typing import Any, Final
 
-from keepalive_py.system import log
+from keepalive_py.system import log, succession
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
+from keepalive_py.vrrp.interface.linux import LinuxKernel, has_routes
+from keepalive_py.vrrp.main_watch import MainWatch, SpareNotifier
 from keepalive_py.vrrp.process_settings import ProcessSettings
 from keepalive_py.vrrp.protocol.states import Reason, RouterState, Statistics
+from keepalive_py.vrrp.routers.saved import Saved, match_saved
 from keepalive_py.vrrp.routers.speaker import Speaker
 from keepalive_py.vrrp.routers.status import describe_instances
 from keepalive_py.vrrp.scheduling import schedule
@@ -28,46 +35,136 @@ __all__ = ["main"]
 
 NAME_FILE: Final = "/proc/self/comm"
 MCL_CURRENT, MCL_FUTURE = 1, 2
+MAX_WRITER_WAIT: Final = 2.0  # s before the state is handed over
+
+
+class VrrpProcess:
+    """The parts of the process, and what the messages of the main process do with them."""
+
+    def __init__(self, channel: Channel, state_directory: str) -> None:
+        self.channel = channel
+        self.kernel = LinuxKernel(state_directory)
+        self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), self.kernel)
+        self.speaker: Speaker = Speaker(self.interfaces, self._notify)
+        self.spare = SpareNotifier()
+        self.watch = MainWatch(self._on_silence)
+        self._scheduled: ProcessSettings | None = None
+
+    def handle(self, message: object) -> None:
+        self.watch.on_message()
+        if isinstance(message, messages.Heartbeat):
+            self.spare.confirm(message.handled)
+            self.channel.send(message)
+        elif isinstance(message, messages.Configure):
+            self._configure(message)
+        elif isinstance(message, messages.SpareScripts):
+            self.spare.scripts = message
+        elif isinstance(message, messages.TrackerValues):
+            self.speaker.on_values(message.values)
+        elif isinstance(message, messages.YieldMastership):
+            self.speaker.yield_mastership(message.reasons)
+        elif isinstance(message, messages.RequestStatus):
+            send_status(self.speaker, self.channel, clears=message.clears_statistics)
+
+    def _configure(self, message: messages.Configure) -> None:
+        """Do all that takes long first: a predecessor sends the adverts meanwhile."""
+        process, interfaces = message.settings.process, message.settings.interfaces
+        if process.is_locked:
+            ctypes.CDLL(None).mlockall(MCL_CURRENT | MCL_FUTURE)
+        with contextlib.suppress(OSError):
+            write_setting(NAME_FILE, process.name)
+        has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)
+        has_links = any(each.virtual_mac or each.ipvlan for each in interfaces.instances)
+        if has_time and (has_links or has_routes(interfaces)):
+            importlib.import_module("pyroute2")
+        gc.collect()
+        gc.freeze()
+        if process != self._scheduled:
+            self._scheduled = process
+            schedule(process)
+        saved = None if message.predecessor is None else self._take_state(message.predecessor)
+        self.speaker.configure(message, saved)
+        if saved:
+            self._report_missed(saved)
+        report_masters(self.speaker, message.inherited)
+        gc.freeze()  # a collection of the long-lived objects would delay adverts
+
+    def _notify(self, message: object) -> None:
+        self.channel.send(message)
+        self.spare.note(message)
+        if self.watch.is_silent:
+            asyncio.get_running_loop().call_soon(self.spare.run)  # after the addresses
+
+    def _on_silence(self, is_silent: bool) -> None:
+        if is_silent:
+            log.warning("The main process is silent: VRRP instances that track its results give way")
+            self.spare.run()
+        self.speaker.distrust_values(is_silent)
+
+    # ------------------------------------------------------------ upgrade
+
+    def _take_state(self, descriptor: int) -> Saved | None:
+        try:
+            with socket.socket(fileno=descriptor) as end:
+                saved, _ = succession.ask(end, succession.TAKE)
+        except OSError as error:
+            log.warning(f"Cannot continue the previous VRRP process: {error}; only its masters go on")
+            return None
+        self.kernel.record.originals.update(saved["sysctls"])
+        self.interfaces.resume(saved["host"])
+        self.kernel.table.read_changes()
+        return saved
+
+    def _report_missed(self, saved: Saved) -> None:
+        """Report the changes of the time without a main process."""
+        missed = {(kind, name) for kind, name in saved["unreported"]} - self.spare.unhandled.keys()
+        for name, state in match_saved(saved, self.speaker.settings.routers).items():
+            if ("INSTANCE", state["name"]) in missed:
+                router = self.speaker.ports[name].router
+                router.host.on_state(router, Reason.UPGRADE, state["reason"])
+        for name, group in self.speaker.groups.items():
+            if ("GROUP", name) in missed:
+                group.host.on_group_state(group)
+
+    async def wait_for_successor(self) -> None:
+        """Go on without a main process. Return only if no program continues."""
+        self.watch.is_upgrading = True
+        self.spare.unhandled.clear()
+        self.channel.send(messages.Stopped())
+        end = await self.channel.detach()
+        while end is not None and (request := await succession.next_request(end)):
+            if request == succession.TAKE:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self.interfaces.wait_idle(), MAX_WRITER_WAIT)
+                self.speaker.advertise()
+            state = {
+                **self.speaker.export(),
+                "host": self.interfaces.export(),
+                "sysctls": dict(self.kernel.record.originals),
+                "unreported": list(self.spare.unhandled),
+            }
+            if succession.answer(end, state) and request == succession.TAKE:
+                os._exit(0)  # no further advert, and no further change of the host
 
 
 async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     """Follow the messages of the main process until it asks for the end, or has ended itself."""
-    first = await received.get()
-    if not isinstance(first, messages.Configure):
+    message = await received.get()
+    if not isinstance(message, messages.Configure):
         return
-    interfaces = HostInterfaces(
-        lambda event: speaker.on_interface_event(event), first.state_directory, first.inherited
-    )
-    speaker = Speaker(interfaces, channel.send)
-    received_again = [first]
-    keep = False
-    scheduled: ProcessSettings | None = None
-    while (message := received_again.pop() if received_again else await received.get()) is not None:
-        if isinstance(message, messages.Stop):
-            keep = message.keep
-            break
+    process = VrrpProcess(channel, message.state_directory)
+    while message is not None and not isinstance(message, messages.Stop | messages.GoOn):
         with log.guard("VRRP"):
-            if isinstance(message, messages.Configure):
-                if message.settings.process.is_locked:
-                    ctypes.CDLL(None).mlockall(MCL_CURRENT | MCL_FUTURE)
-                with contextlib.suppress(OSError):
-                    write_setting(NAME_FILE, message.settings.process.name)
-                await speaker.configure(message.settings, message.masters, message.yielding)
-                report_masters(speaker, message.inherited)
-                gc.collect()
-                gc.freeze()  # a collection of the long-lived objects would delay adverts
-                if message.settings.process != scheduled:
-                    scheduled = message.settings.process
-                    schedule(scheduled)
-            elif isinstance(message, messages.TrackerValues):
-                speaker.on_values(message.values)
-            elif isinstance(message, messages.YieldMastership):
-                speaker.yield_mastership(message.reasons)
-            elif isinstance(message, messages.RequestStatus):
-                send_status(speaker, channel, clears=message.clears_statistics)
+            process.handle(message)
+        message = await received.get()
+    if isinstance(message, messages.GoOn):
+        await process.wait_for_successor()
+    keep = isinstance(message, messages.Stop) and message.keep
     if not keep:
-        speaker.stop()
-    await interfaces.close(keep=keep)
+        process.speaker.stop()
+    await process.interfaces.close(keep=keep)
+    if not isinstance(message, messages.Stop):
+        process.spare.run()
     channel.send(messages.Stopped())
 
 

@@ -92,6 +92,7 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
         track_groups=tuple((group.name, tuple(group.members)) for group in config.track_groups.values()),
         default_interface=defs.default_interface,
         garp_intervals=tuple(arp),
+        garp_repeats=tuple((each.name, _gratuitous(each, defs)["garp_repeat"]) for each in instances),
         na_intervals=tuple(neighbours),
         nftables_table=defs.nftables,
         vmac_prefix=defs.vmac_prefix,
@@ -133,6 +134,7 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         starts_as_owner=is_owner and instance.state != "BACKUP",
         preempt=not instance.nopreempt or is_owner,
         preempt_delay=0.0 if instance.nopreempt or strict else instance.preempt_delay,
+        yields_after_pause_to=instance.timer_expired_backup if instance.nopreempt and not is_owner else None,
         authentication=authentication,
         password=password,
         hmac=_hmac(instance.hmac, instance.advert_interval, strict),
@@ -220,9 +222,12 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
     for tracked in {**shared, **own}.values():
         if group is None or group.tracking_weight or not tracked.weight:
             yield tracked
-    for address in (*instance.virtual_addresses, *instance.excluded_addresses):
-        if address.interface and address.interface != instance.interface and address.is_tracked:
-            yield Tracked("interface", address.interface)
+    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    needed = [address.interface for address in addresses if address.is_tracked]
+    needed += [route.interface for route in instance.virtual_routes if route.is_tracked]
+    for interface in dict.fromkeys(needed):
+        if interface and interface != instance.interface:
+            yield Tracked("interface", interface)
 
 
 def _tracked_by(block: StateKeywords, config: Config) -> Iterator[Tracked]:

@@ -21,6 +21,7 @@ from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, InterfaceSettings
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
+from keepalive_py.vrrp.interface.linux import LinuxKernel
 
 SPAN = Span(Origin("k"), 1)
 
@@ -56,17 +57,19 @@ class Host:
         self.interfaces = self.new_process()
 
     def new_process(self) -> HostInterfaces:
-        self.interfaces = self.space.call(HostInterfaces, self.events.append, str(self.directory))
+        self.interfaces = self.space.call(
+            lambda: HostInterfaces(self.events.append, LinuxKernel(str(self.directory)))
+        )
         return self.interfaces
 
     def configure(self, *instances: VrrpInstance, masters: tuple[str, ...] = (), **options: Any) -> None:
         settings = InterfaceSettings(instances=instances, **options)
-        self.space.run(self.interfaces.configure(settings, masters))
+        self.do(self.interfaces.configure, settings, masters)
 
     def do(self, work: Callable[..., None], *args: Any) -> None:
         """Call a method of the interface side, and wait until it has had its effect."""
         self.space.call(work, *args)
-        self.space.run(self.interfaces.jobs.wait_idle())
+        self.space.run(self.interfaces.wait_idle())
 
     def ip(self, *words: str) -> Any:
         return json.loads(self.space.output(["ip", "-j", *words]) or "[]")

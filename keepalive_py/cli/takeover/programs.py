@@ -16,7 +16,7 @@ from typing import Final
 from keepalive_py.cli import options as command_line
 from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_managers, read_process
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.vrrp.component import MODULE as VRRP_MODULE
+from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 __all__ = [
     "KEEPALIVE_PY",

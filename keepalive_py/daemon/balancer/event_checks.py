@@ -40,6 +40,9 @@ class EventChecks(Component):
     def status(self) -> Mapping[str, Any]:
         return {"bfd_packets_dropped": self.bfd.status()["dropped_packets"]}
 
+    async def prepare_upgrade(self) -> str:
+        return await self.bfd.prepare_upgrade()
+
     async def close(self, *, keep_table: bool) -> None:
         await self.files.close(keep_table=keep_table)
         await self.bfd.close(keep_table=keep_table)

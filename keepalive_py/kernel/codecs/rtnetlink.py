@@ -27,13 +27,19 @@ from keepalive_py.kernel.codecs.netlink import (
     number,
     text,
 )
-from keepalive_py.net import Address, family_of
+from keepalive_py.net import Address, Family, family_of
 
 RTM_NEWADDR, RTM_DELADDR = 20, 21
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_GETADDR = 16, 17, 18, 22
 IFA_ADDRESS, IFA_LOCAL, IFA_LABEL, IFA_BROADCAST, IFA_CACHEINFO, IFA_FLAGS, IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
 IFA_F_NODAD: Final = 0x02
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINK = 1, 3, 4, 5
+IFLA_MASTER, IFLA_LINKINFO, IFLA_AF_SPEC, IFLA_INFO_KIND = 10, 18, 26, 1
+RTM_SETLINK, IFLA_INET_CONF, IFLA_INET6_ADDR_GEN_MODE = 19, 1, 8
+# IPV4_DEVCONF_ of linux/ip.h
+IPV4_SETTINGS: Final = {
+    "rp_filter": 8, "arp_filter": 13, "arp_ignore": 19, "promote_secondaries": 20, "accept_local": 23,
+}  # fmt: skip
 AF_UNSPEC: Final = 0
 IFF_UP, IFF_RUNNING, IFF_NOARP = 0x1, 0x40, 0x80
 INFINITY_LIFE_TIME: Final = 0xFFFFFFFF
@@ -136,6 +142,19 @@ class LinkEntry(NamedTuple):
     mtu: int
     hardware_address: bytes
     base: int = 0
+    kind: str = ""  # as in `ip link add type`
+    master: int = 0  # index of its bridge, bond or VRF
+
+
+def encode_link_setting(ifindex: int, name: str, value: int) -> bytes:
+    """Encode the change of a sysctl of an interface. Raises KeyError if netlink cannot change it."""
+    if name == "addr_gen_mode":
+        setting = attribute(Family.INET6, attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([value])))
+    else:
+        entry = attribute(IPV4_SETTINGS[name], struct.pack("=I", value))
+        setting = attribute(Family.INET, attribute(IFLA_INET_CONF, entry))
+    body = _IFINFO.pack(AF_UNSPEC, 0, ifindex, 0, 0) + attribute(IFLA_AF_SPEC, setting)
+    return HEADER.pack(HEADER.size + len(body), RTM_SETLINK, NLM_F_REQUEST, 0, 0) + body
 
 
 def encode_dump(kind: int, *, sequence: int) -> bytes:
@@ -177,4 +196,7 @@ def decode_link(payload: memoryview) -> LinkEntry | None:
     name = text(attrs[IFLA_IFNAME]) if IFLA_IFNAME in attrs else ""
     mtu = number(attrs[IFLA_MTU]) if IFLA_MTU in attrs else 0
     base = number(attrs[IFLA_LINK]) if IFLA_LINK in attrs else 0
-    return LinkEntry(ifindex, name, flags, mtu, bytes(attrs.get(IFLA_ADDRESS, b"")), base)
+    master = number(attrs[IFLA_MASTER]) if IFLA_MASTER in attrs else 0
+    info = attributes(attrs[IFLA_LINKINFO]) if IFLA_LINKINFO in attrs else {}
+    kind = text(info[IFLA_INFO_KIND]) if IFLA_INFO_KIND in info else ""
+    return LinkEntry(ifindex, name, flags, mtu, bytes(attrs.get(IFLA_ADDRESS, b"")), base, kind, master)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
@@ -49,9 +48,8 @@ class AdvertExchange:
         self._interfaces = interfaces
         self._notify = notify
         self._transport = Transport(self._on_packet, self._on_repeated, log.warn_ratelimited)
-        self._by_endpoint: dict[Endpoint, dict[int, Port]] = {}
+        self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}
         self._logged = LogOnce(REMARK_INTERVAL)
-        self._loop = asyncio.get_running_loop()
 
     def open_sockets(self, ports: Iterable[Port]) -> None:
         """Open what the routers need, and close the rest. A socket that cannot be opened is a fault."""
@@ -60,7 +58,7 @@ class AdvertExchange:
             self._open(port)
         self._transport.keep(set(self._by_endpoint))
         for endpoint, routers in self._by_endpoint.items():
-            interval = min(port.router.settings.advert_interval for port in routers.values())
+            interval = min(port.router.settings.advert_interval for same in routers.values() for port in same)
             self._transport.set_pace(endpoint, interval * READ_SHARE if len(routers) >= MANY_ROUTERS else 0.0)
 
     def read_before_timer(self, state: RouterState, late: float) -> None:
@@ -78,7 +76,7 @@ class AdvertExchange:
             port.router.statistics.pri_zero_sent += priority == 0
 
     def _open(self, port: Port) -> None:
-        settings, now = port.router.settings, self._loop.time()
+        settings, port.socket_problem = port.router.settings, ""
         interface = self._interfaces.transmit_interface(port.instance)
         link = self._interfaces.link(interface) if interface else None
         source = settings.source or self._interfaces.source_address(settings.interface, settings.family)
@@ -88,6 +86,7 @@ class AdvertExchange:
         if source != port.router.source or port.writer is None:
             port.router.source = source
             port.writer = AdvertWriter(_fit_addresses(settings, link), source)
+            port.writer.uses_old_checksum = port.reader.uses_old_checksum
             port.reader.settings = port.writer.settings
         needs_source = settings.group is None or settings.family is Family.INET6
         endpoint = Endpoint(
@@ -98,18 +97,18 @@ class AdvertExchange:
             group=settings.group,
             source=source if needs_source else None,
         )
-        problem = self._transport.open(endpoint, settings.ttl)
-        port.router.set_fault("socket", problem or None, now)
+        port.socket_problem = self._transport.open(endpoint, settings.ttl)
         port.endpoint, port.sender = endpoint, self._transport.sender(endpoint)
-        self._by_endpoint.setdefault(endpoint, {})[settings.virtual_router_id] = port
+        self._by_endpoint.setdefault(endpoint, {}).setdefault(settings.virtual_router_id, []).append(port)
 
     def _on_packet(self, endpoint: Endpoint, router_id: int, packet: Packet, now: float) -> Accepted | None:
         """Handle a received packet. Return the advert if equal packets need no checks."""
-        port = self._by_endpoint.get(endpoint, {}).get(router_id)
-        if port is None:
+        ports = self._by_endpoint.get(endpoint, {}).get(router_id)
+        if ports is None:
             if self.logs_unknown_routers and self._logged.is_new((router_id, packet.source)):
                 log.info(f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}")
             return None
+        port = ports[0] if len(ports) == 1 else max(ports, key=lambda each: _likeness(each, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
             return None
         accepted = self._read_advert(port, packet)
@@ -159,6 +158,15 @@ class AdvertExchange:
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
         interval = advert.interval / (1 if advert.version == 2 else 100)
         return Accepted(port, advert.priority, packet.source, interval)
+
+
+def _likeness(port: Port, packet: Packet) -> tuple[bool, bool]:
+    """Rank the routers that share a VRID as receivers of a packet: by their peers, then their addresses."""
+    settings = port.router.settings
+    return (
+        any(peer.address == packet.source for peer in settings.peers),
+        any(address.packed in packet.content for address in settings.addresses),
+    )
 
 
 def _fit_addresses(settings: RouterSettings, link: Link | None) -> RouterSettings:

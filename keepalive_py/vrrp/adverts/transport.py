@@ -34,6 +34,7 @@ class AdvertWriter:
         self._contents: dict[tuple[int, Address], bytes] = {}
         is_multicast = settings.group is not None
         self.destinations = (settings.group,) if is_multicast else tuple(p.address for p in settings.peers)
+        self._targets = [(destination, str(destination)) for destination in self.destinations]
         self._ttl = MULTICAST_TTL if is_multicast or settings.ttl is None else settings.ttl
 
     def next_sequence(self, last: int) -> int:
@@ -45,7 +46,7 @@ class AdvertWriter:
         """Yield a packet for each destination. All have the same identification, as in keepalived."""
         self._identification = self._identification % 0xFFFF + 1
         trailer, hmac = b"", self.settings.hmac
-        for destination in self.destinations:
+        for destination, target in self._targets:
             assert destination is not None
             content = self._content(priority, destination)
             if hmac is not None and hmac.signs:
@@ -54,7 +55,7 @@ class AdvertWriter:
                 content += trailer
             if self.settings.family is Family.INET:
                 content = self._with_header(content, destination, sequence)
-            yield content, str(destination)
+            yield content, target
 
     def _content(self, priority: int, destination: Address) -> bytes:
         known = self._contents.get((priority, destination))

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from keepalive_py.vrrp.interface.wanted import NOTHING
+
 if TYPE_CHECKING:
     from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 
@@ -20,15 +22,12 @@ class ExtraGratuitous:
         self._host = host
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
-    def follow_masters(self) -> None:
-        """Start the timers of new masters, and stop those of former ones."""
-        masters = self._host.active
-        for name in self._timers.keys() - masters.keys():
-            self._timers.pop(name).cancel()
-        for name, instance in masters.items():
-            if name not in self._timers and instance.garp_extra is not None and instance.garp_extra.interval:
-                delay = instance.garp_extra.interval
-                self._timers[name] = asyncio.get_running_loop().call_later(delay, self._send, name)
+    def follow(self, name: str) -> None:
+        """Start the timer of an instance that is master."""
+        instance = self._host.active.get(name)
+        extra = None if instance is None else instance.garp_extra
+        if extra is not None and extra.interval and name not in self._timers:
+            self._timers[name] = self._host.loop.call_later(extra.interval, self._send, name)
 
     def close(self) -> None:
         for timer in self._timers.values():
@@ -36,11 +35,12 @@ class ExtraGratuitous:
 
     def _send(self, name: str) -> None:
         del self._timers[name]
-        host, instance = self._host, self._host.active[name]
-        own = host.virtual_links.interface_of(instance)
-        vmacs = {link.name for link in host.virtual_links.by_place.values()}
-        for place in host.places(instance):
-            on_all = instance.garp_extra is not None and instance.garp_extra.on_all
-            if place.interface != own and (on_all or place.interface in vmacs):
-                host.gratuitous.send(name, place.interface, [place.address])
-        self.follow_masters()
+        writer, instance = self._host.writer, self._host.active.get(name)
+        if instance is None or instance.garp_extra is None:
+            return
+        own = writer.plan.interface_of(instance)
+        for wanted in writer.layout.holdings.get(name, NOTHING).addresses.values():
+            is_vmac = wanted.interface in writer.plan.by_name
+            if wanted.interface != own and (instance.garp_extra.on_all or is_vmac):
+                writer.kernel.send_gratuitous(name, wanted.interface, [wanted.value.address])
+        self.follow(name)

@@ -1,257 +1,222 @@
-"""The implementation of `InterfaceState` for this host."""
+"""The implementation of `InterfaceState`: notes what is wanted, and runs the writer after each event."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Final
+import asyncio
+import errno
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final
 
-from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP
-from keepalive_py.kernel.interface_table import InterfaceTable
-from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.net import Address, Family, family_of
-from keepalive_py.vrrp.actions import NOT_RENAMED, InterfaceEvent, InterfaceSettings, Link
-from keepalive_py.vrrp.interface.addresses import Addresses, Place
+from keepalive_py.kernel.interface_table import Changes
+from keepalive_py.net import Address, Family
+from keepalive_py.system import log
+from keepalive_py.vrrp.actions import (
+    NOT_RENAMED,
+    HostChanged,
+    InterfaceEvent,
+    InterfaceSettings,
+    Link,
+    LinkChanged,
+)
+from keepalive_py.vrrp.interface.address_writer import is_up
 from keepalive_py.vrrp.interface.extra_gratuitous import ExtraGratuitous
-from keepalive_py.vrrp.interface.firewall import Firewall
-from keepalive_py.vrrp.interface.gratuitous import GratuitousSender
-from keepalive_py.vrrp.interface.host_record import HostRecord
-from keepalive_py.vrrp.interface.jobs import JobQueue
-from keepalive_py.vrrp.interface.owned_state import OwnedState
-from keepalive_py.vrrp.interface.routing import Item, Routing
-from keepalive_py.vrrp.interface.virtual_links import VirtualLinks
-from keepalive_py.vrrp.interface.watcher import STATIC, Watcher
+from keepalive_py.vrrp.interface.kernel import Kernel
+from keepalive_py.vrrp.interface.wanted import STATIC, export_places, parse_claims, parse_places
+from keepalive_py.vrrp.interface.writer import Writer
 
-LINKS: Final = " links"  # the owner of the addresses of VMACs; no instance has a name with a blank
+RETRY_INTERVAL: Final = 1.0  # s
+EVENT_DELAY: Final = 0.02  # s in which events of the kernel are collected for one pass
+PACKED_LENGTH: Final = {Family.INET: 4, Family.INET6: 16}
 
 
 class HostInterfaces:
-    """See `InterfaceState`. `state_directory` has the records for a start after a crash ("": none).
-    `inherited`: instances whose addresses keepalived has set."""
+    """See `InterfaceState`. Nothing is changed before the first `configure`."""
 
-    def __init__(
-        self,
-        on_event: Callable[[InterfaceEvent], None],
-        state_directory: str = "",
-        inherited: Collection[str] = (),
-    ) -> None:
+    def __init__(self, on_event: Callable[[InterfaceEvent], None], kernel: Kernel) -> None:
         self.on_event = on_event
-        self.settings = InterfaceSettings()
-        self.active: dict[str, VrrpInstance] = {}  # masters
-        self.table = InterfaceTable(lambda changes: self.watcher.handle(changes))
-        self.kernel = Rtnetlink()
-        self._inherited = inherited
-        self.gratuitous = GratuitousSender(self.table)
-        self.firewall = Firewall()
-        self.virtual_links = VirtualLinks(HostRecord(state_directory))
-        self.jobs = JobQueue()
-        self.state = OwnedState(
-            Addresses(self.table, state_directory), Routing(self.kernel), self.jobs, self.indexes
-        )
-        self.watcher = Watcher(self)
-        self.extra_gratuitous = ExtraGratuitous(self)
-        self._virtual: frozenset[Address] = frozenset()
-        self._places: dict[str, tuple[VrrpInstance, dict[Place, VirtualAddress]]] = {}
-        self._is_open = False
+        self.kernel = kernel
+        self.loop = asyncio.get_running_loop()
+        self.writer = Writer(kernel, on_event, self.source_address)
+        self.active = self.writer.masters
+        self.is_prepared = False
+        self._extra_gratuitous = ExtraGratuitous(self)
+        self._virtual: set[bytes] = set()  # packed addresses, as the next two
+        self._static: set[bytes] = set()
+        self._sources: set[bytes] = set()
+        self._reported: dict[str, object] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._delay: asyncio.TimerHandle | None = None
+        self._retry: asyncio.TimerHandle | None = None
+        self._is_running = self._is_due = self._retries = False
+        self.writer.inherit(kernel.open(self._on_change, self._on_route_deleted))
 
-    # ------------------------------------------------------------ InterfaceState
+    # ------------------------------------------------------------ what is wanted
 
-    async def configure(
+    def configure(
         self,
         settings: InterfaceSettings,
         masters: Collection[str] = (),
         renamed: Mapping[str, str] = NOT_RENAMED,
     ) -> None:
-        is_first = not self._is_open
-        if is_first:
-            self.virtual_links.record.load()
-            self.table.open()
-            self._is_open = True
-        self.settings = settings
-        self.firewall.name = settings.nftables_table
-        self.gratuitous.intervals = {
-            Family.INET: dict(settings.garp_intervals),
-            Family.INET6: dict(settings.na_intervals),
+        writer, instances = self.writer, settings.instances
+        names = {*masters, *(renamed.get(name, name) for name in self.active)}
+        self.active.clear()
+        self.active.update((each.name, each) for each in instances if each.name in names)
+        writer.faults = {renamed.get(name, name): text for name, text in writer.faults.items()}
+        requests = writer.addresses.requests
+        writer.addresses.requests = {renamed.get(name, name): rounds for name, rounds in requests.items()}
+        self._virtual = {
+            value.address.packed
+            for each in instances
+            for value in (*each.virtual_addresses, *each.excluded_addresses)
         }
-        self._virtual = frozenset(
-            value.address
-            for instance in settings.instances
-            for value in (*instance.virtual_addresses, *instance.excluded_addresses)
-        )
-        self.virtual_links.plan(settings, self.table.links)
-        self._places.clear()
-        await self.jobs.run(self.create_links)
-        by_name = {instance.name: instance for instance in settings.instances}
-        if is_first:
-            self.active = {name: by_name[name] for name in masters if name in by_name}
-            await self.jobs.run(self._remove_leftovers)
-        else:
-            active = {renamed.get(name, name): old for name, old in self.active.items()}
-            self.active = {name: by_name.get(name, old) for name, old in active.items()}
-        await self.kernel.run(self.state.addresses.record, self._all_places())
-        await self.jobs.run(self._apply_static)
-        for instance in self.active.values():
-            await self.jobs.run(self._applying(instance.name, instance))
-        for name in renamed.keys() - self.active.keys():  # the new name has its addresses now
-            await self.jobs.run(self._applying(name, None))
-        if self.virtual_links.is_used:
-            await self.kernel.run(self.virtual_links.remove_others)
-        for instance in settings.instances:
-            await self.state.addresses.prepare(self.places(instance))
-        self.watcher.configure()
-        self.extra_gratuitous.follow_masters()
+        self._static = {value.address.packed for value in settings.static_addresses}
+        self._sources = {each.source.packed for each in instances if each.source is not None}
+        self._reported.clear()
+        self.is_prepared, self._is_running = False, True
+        self.kernel.configure(settings)
+        writer.configure(settings)
+        for name in self.active:
+            self._extra_gratuitous.follow(name)
+        self._wake()
 
     def add_instance_state(self, instance: VrrpInstance) -> None:
         self.active[instance.name] = instance
-        self.jobs.add(self._applying(instance.name, instance))
-        self.extra_gratuitous.follow_masters()
+        self._extra_gratuitous.follow(instance.name)
+        self._wake()
 
     def remove_instance_state(self, instance: VrrpInstance) -> None:
         self.active.pop(instance.name, None)
-        self.extra_gratuitous.follow_masters()
-        self.gratuitous.cancel(instance.name)
-        self.jobs.add(self._applying(instance.name, None))
+        self.writer.addresses.requests.pop(instance.name, None)
+        self.kernel.cancel_gratuitous(instance.name)
+        self._wake()
 
     def send_gratuitous(self, instance: VrrpInstance, repeat: int) -> None:
-        async def send() -> None:
-            by_interface: dict[str, list[Address]] = {}
-            for place in self.places(instance):
-                by_interface.setdefault(place.interface, []).append(place.address)
-            for interface, addresses in by_interface.items():
-                self.gratuitous.send(instance.name, interface, addresses * repeat)
-
-        self.jobs.add(send)
+        requests = self.writer.addresses.requests
+        requests[instance.name] = max(repeat, requests.get(instance.name, 0))
+        self._wake_later()
 
     def send_gratuitous_for(self, interface: str, addresses: Sequence[Address]) -> None:
-        self.gratuitous.send(STATIC, interface, addresses)
+        self.kernel.send_gratuitous(STATIC, interface, addresses)
+
+    # ------------------------------------------------------------ what the host has
+
+    def fault_of(self, instance: VrrpInstance) -> str:
+        return self.writer.faults.get(instance.name, "")
 
     def link(self, name: str) -> Link | None:
-        entry = self.table.links.get(name)
+        entry = self.kernel.table.links.get(name)
         if entry is None:
             return None
-        is_up = entry.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
-        return Link(entry.name, entry.ifindex, is_up, entry.mtu, entry.hardware_address)
+        return Link(entry.name, entry.ifindex, is_up(entry), entry.mtu, entry.hardware_address)
 
     def source_address(self, interface: str, family: Family) -> Address | None:
-        for address, _ in self.table.on_interface(interface):
-            usable = family is Family.INET or address.is_link_local
-            if usable and family_of(address) is family and address not in self._virtual:
-                return address
+        length, held = PACKED_LENGTH[family], self.writer.addresses.held
+        for place, entry in self.kernel.table.on_interface(interface).items():
+            if len(place[1]) != length or place[1] in self._virtual:
+                continue
+            is_leaving = place in held and place[1] not in self._static and not self.is_prepared
+            if not is_leaving and (family is Family.INET or entry.address.is_link_local):
+                return entry.address
         return None
 
     def has_address(self, interface: str, address: Address) -> bool:
-        names = (interface,) if interface else self.table.links
-        return any(address == present for name in names for present, _ in self.table.on_interface(name))
+        table, packed = self.kernel.table, address.packed
+        return any(
+            place[1] == packed for place in (table.on_interface(interface) if interface else table.places)
+        )
 
     def transmit_interface(self, instance: VrrpInstance) -> str:
-        from_base = instance.transmit_from_base or instance.unicast_peers
         if not instance.interface:
             return instance.vrf or ""
-        return instance.interface if from_base else self.virtual_links.interface_of(instance)
+        if instance.transmit_from_base or instance.unicast_peers:
+            return instance.interface
+        own = self.writer.plan.interface_of(instance)
+        # Adverts go on while the writer creates or repairs a VMAC.
+        return own if is_up(self.kernel.table.links.get(own)) else instance.interface
+
+    def _on_change(self, changes: Changes) -> None:
+        """Tell the protocol what concerns it. Virtual addresses that come and go do not."""
+        if not self._is_running:
+            return
+        self.writer.on_change(changes)
+        self._wake_later()
+        for name in sorted(changes.links):
+            link = self.link(name)
+            named = [place for place in self.kernel.table.on_interface(name) if place[1] in self._sources]
+            seen = (
+                link,
+                named,
+                self.source_address(name, Family.INET),
+                self.source_address(name, Family.INET6),
+            )
+            if self._reported.pop(name, None) != seen:
+                self.on_event(LinkChanged(name))
+            if link is not None:
+                self._reported[name] = seen
+
+    def _on_route_deleted(self) -> None:
+        self.writer.routes.on_deleted()
+        self._wake_later()
+
+    # ------------------------------------------------------------ passes of the writer
+
+    def _wake(self) -> None:
+        self._is_due = True
+        if self._task is None and self._is_running:
+            self._task = self.loop.create_task(self._write(), name="VRRP interfaces")
+
+    def _wake_later(self) -> None:
+        if self._delay is None and not self._is_due:
+            self._delay = self.loop.call_later(EVENT_DELAY, self._wake)
+
+    def _on_retry(self) -> None:
+        self._retry, self._retries = None, True
+        self._wake()
+
+    async def _write(self) -> None:
+        if self._delay is not None:
+            self._delay.cancel()
+        retries, settings, faults = self._retries, self.writer.settings, self.writer.faults
+        self._delay, self._is_due, self._retries = None, False, False
+        has_failures = True
+        with log.guard("the interfaces of VRRP"):
+            await self.writer.reconcile(retries=retries)
+            has_failures = self.writer.has_failures
+        self._task = None
+        if has_failures and self._retry is None:
+            self._retry = self.loop.call_later(RETRY_INTERVAL, self._on_retry)
+        if self._is_due:
+            self._wake()
+        if settings is self.writer.settings and (not self.is_prepared or faults != self.writer.faults):
+            self.is_prepared = True
+            self._reported.clear()
+            self.on_event(HostChanged())
+
+    async def wait_idle(self) -> None:
+        while self._task is not None:
+            await asyncio.wait([self._task])
+
+    # ------------------------------------------------------------ the next process, and the end
+
+    def export(self) -> dict[str, Any]:
+        """Return what is ours on the host, as JSON values."""
+        held, refused = self.writer.addresses.held, self.writer.addresses.refused
+        return {**self.writer.claims.export(), "held": export_places(held), "refused": export_places(refused)}
+
+    def resume(self, saved: Mapping[str, Any]) -> None:
+        """Continue with the result of `export`."""
+        self.writer.inherit(parse_claims(saved))
+        self.writer.addresses.held.update(dict.fromkeys(parse_places(saved["held"])))
+        # The first pass tries these again, and learns the real error.
+        self.writer.addresses.refused.update(dict.fromkeys(parse_places(saved["refused"]), errno.EAGAIN))
 
     async def close(self, *, keep: bool) -> None:
-        await self.jobs.wait_idle()
-        self.state.stop_retries()
-        if self._is_open and not keep:
-            for name in (*self.active, STATIC):
-                await self.jobs.run(self._applying(name, None))
-            await self.kernel.run(self.state.addresses.record, ())
-            if self.virtual_links.is_used:
-                await self.kernel.run(self.virtual_links.remove_all)
-            await self.kernel.run(self.firewall.close)
-        self.jobs.close()
-        self.extra_gratuitous.close()
-        self.gratuitous.close()
-        self.watcher.close()
-        self.table.close()
-        self.state.addresses.close()
+        await self.wait_idle()
+        if self._is_running and not keep:
+            self.configure(InterfaceSettings())
+            await self.wait_idle()
+        self._is_running = False
+        self._extra_gratuitous.close()
         self.kernel.close()
-
-    # ------------------------------------------------------------ changes, in order
-
-    async def create_links(self) -> None:
-        """Create VMACs and ipvlan interfaces, and give them their own addresses."""
-        links, settings = self.virtual_links, self.settings
-        if links.is_used or any(instance.promote_secondaries for instance in settings.instances):
-            await self.kernel.run(links.create, dict(self.table.links), settings)
-            self.table.read_changes()
-            if settings.handles_igmp:
-                await self.kernel.run(self.firewall.redirect_igmp, links.vmac_indexes(self.indexes()))
-            await self.state.apply(LINKS, _link_places(self), ())
-
-    def _applying(self, name: str, instance: VrrpInstance | None) -> Callable[[], Awaitable[None]]:
-        """Return the job that sets the state of a master, changes it, or removes it (None)."""
-
-        async def apply() -> None:
-            places = {} if instance is None else self.places(instance)
-            items = () if instance is None else _routes_and_rules(instance)
-            if instance is None:
-                self.gratuitous.cancel(name)
-            elif not instance.accept:
-                await self.kernel.run(self.firewall.drop, name, list(places), self.indexes())
-            await self.state.apply(name, places, items)
-            if self.firewall.has(name) and (instance is None or instance.accept):
-                await self.kernel.run(self.firewall.accept, name)
-
-        return apply
-
-    async def _apply_static(self) -> None:
-        items: tuple[Item, ...] = (*self.settings.static_routes, *self.settings.static_rules)
-        await self.state.apply(STATIC, _static_places(self.settings), items)
-
-    async def _remove_leftovers(self) -> None:
-        inherited = [each for each in self.settings.instances if each.name in self._inherited]
-        self.state.addresses.load_records([place for each in inherited for place in self.places(each)])
-        kept = {
-            place: value for name in self.active for place, value in self.places(self.active[name]).items()
-        }
-        items = [
-            item
-            for instance in self.settings.instances
-            if instance.name not in self.active
-            for item in _routes_and_rules(instance)
-        ]
-        await self.state.remove_leftovers(kept, self._all_places(), items)
-
-    def places(self, instance: VrrpInstance) -> dict[Place, VirtualAddress]:
-        """Return the addresses of a master, those in adverts first."""
-        known = self._places.get(instance.name)
-        if known is None or known[0] is not instance:
-            interface_of = self.virtual_links.interface_of
-            values = (*instance.virtual_addresses, *instance.excluded_addresses)
-            places = {
-                Place(interface_of(instance, value), value.address, value.prefix_length): value
-                for value in values
-            }
-            known = self._places[instance.name] = instance, places
-        return known[1]
-
-    def _all_places(self) -> list[Place]:
-        return [place for instance in self.settings.instances for place in self.places(instance)]
-
-    def indexes(self) -> dict[str, int]:
-        """Return the index of each link by name."""
-        return {name: link.ifindex for name, link in self.table.links.items()}
-
-
-def _routes_and_rules(instance: VrrpInstance) -> tuple[Item, ...]:
-    return (*instance.virtual_routes, *instance.virtual_rules)
-
-
-def _static_places(settings: InterfaceSettings) -> dict[Place, VirtualAddress]:
-    return {
-        Place(value.interface or settings.default_interface, value.address, value.prefix_length): value
-        for value in settings.static_addresses
-    }
-
-
-def _link_places(host: HostInterfaces) -> dict[Place, VirtualAddress]:
-    """Return the addresses that VMACs and ipvlan interfaces have in every state."""
-    return {
-        Place(name, address, length): VirtualAddress(address=address, prefix_length=length)
-        for instance in host.settings.instances
-        for name, address, length in host.virtual_links.own_addresses(
-            instance, host.source_address(instance.interface, Family.INET6)
-        )
-    }

@@ -1,16 +1,25 @@
-"""Sysctls that we have changed and interfaces that we have made, so that both can be undone after a crash."""
+"""Sysctls that we have changed and what we may have added, so that both can be undone after a crash."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import socket
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.kernel.address_ownership import boot_id
-from keepalive_py.system import log
-from keepalive_py.system.atomic_write import read_json, write_json, write_setting
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.address_ownership import Ownership, boot_id
+from keepalive_py.kernel.codecs.rtnetlink import encode_link_setting
+from keepalive_py.kernel.interface_table import InterfaceTable
+from keepalive_py.kernel.links import execute_messages
+from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
+from keepalive_py.system import log, stored_files
+from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.stored import Format, Json, typed
+from keepalive_py.vrrp.interface.wanted import Claims, parse_claims
 
-FILE: Final = "vrrp-host.json"
+FILE: Final = Format("vrrp-host.json", 2)
+ADDRESS_FILE: Final = "vrrp.json"  # earlier versions have their addresses there, with links by name
 SYSCTLS: Final = Path("/proc/sys/net")
 
 
@@ -18,28 +27,43 @@ class HostRecord:
     """`originals` has the values before our change by path below /proc/sys/net. All methods block."""
 
     def __init__(self, directory: str) -> None:
-        self.path = Path(directory) / FILE if directory else None
         self.originals: dict[str, str] = {}
-        self.links: set[str] = set()
+        self.claims = Claims()
+        self._directory = directory
+        self._earlier = Ownership(directory, ADDRESS_FILE)
 
-    def load(self) -> None:
-        """Read the record of this boot. Raises OSError."""
-        record = {} if self.path is None else read_json(self.path)
-        if record.get("boot_id") == boot_id():
-            self.originals = {str(name): str(value) for name, value in dict(record["sysctls"]).items()}
-            self.links = {str(name) for name in record["links"]}
+    def load(self, table: InterfaceTable) -> Claims:
+        """Read the record of this boot."""
+        try:
+            self.originals, self.claims = stored_files.load(self._directory, FILE, _parse) or ({}, Claims())
+            self._earlier.load()
+        except OSError as error:
+            log.warning(f"Cannot read what VRRP has changed before: {error}; some of it may stay")
+        earlier = frozenset(
+            place
+            for place, entry in table.places.items()
+            if self._earlier.owns(entry.address, table.names.get(entry.ifindex, ""))
+        )
+        self.claims = self.claims.join(Claims(addresses=earlier))
+        return self.claims
+
+    def claim(self, claims: Claims) -> None:
+        self.claims = claims
+        self.save()
 
     def save(self) -> None:
         """Write the record before the host is changed."""
-        record = {"boot_id": boot_id(), "sysctls": self.originals, "links": sorted(self.links)}
+        record = {"boot_id": boot_id(), "sysctls": self.originals, **self.claims.export()}
         try:
-            if self.path is not None:
-                write_json(self.path, record)
+            stored_files.save(self._directory, FILE, record)
+            self._earlier.replace_all({})
         except OSError as error:
-            log.warning(f"Cannot save the list of settings that VRRP changed: {error}")
+            log.warn_ratelimited(f"Cannot save the list of settings that VRRP changed: {error}")
 
     def apply_sysctls(self, wanted: Mapping[str, int]) -> None:
         """Set these values, and restore all others that we have changed."""
+        if unfiltered := {name.split("/")[2] for name in wanted if name.endswith("/rp_filter")}:
+            wanted = {**wanted, **dict(_reverse_path_filters(unfiltered, self.originals))}
         changed = {
             name: text for name in wanted if (text := read_sysctl(name)) not in ("", str(wanted[name]))
         }
@@ -57,6 +81,29 @@ class HostRecord:
             self.save()
 
 
+def _parse(record: Json) -> tuple[dict[str, str], Claims]:
+    if typed(record["boot_id"], str) != boot_id():
+        return {}, Claims()
+    return {name: str(int(value)) for name, value in record["sysctls"].items()}, parse_claims(record)
+
+
+def _reverse_path_filters(
+    excepted: Collection[str], originals: Mapping[str, str]
+) -> Iterator[tuple[str, int]]:
+    """Move the value of `all` to each interface: the kernel uses the maximum of both, so `all` would apply to
+    the macvlans, too."""
+
+    def original(interface: str) -> int:
+        path = f"ipv4/conf/{interface}/rp_filter"
+        return int(originals.get(path) or read_sysctl(path) or 0)
+
+    if original("all"):
+        yield "ipv4/conf/all/rp_filter", 0
+        for path in (SYSCTLS / "ipv4/conf").iterdir():
+            if path.name not in {"all", *excepted}:
+                yield f"ipv4/conf/{path.name}/rp_filter", max(original("all"), original(path.name))
+
+
 def read_sysctl(name: str) -> str:
     """Return the value, or "" if this kernel or the interface does not have it."""
     try:
@@ -71,4 +118,16 @@ def _write_sysctl(name: str, value: str) -> None:
     except FileNotFoundError:
         return  # the interface does not exist any more
     except OSError as error:
-        log.warning(f"Cannot set {name} to {value}: {error.strerror}")
+        if not _write_by_netlink(name, value):
+            log.warn_ratelimited(f"Cannot set {name} to {value}: {error.strerror}")
+
+
+def _write_by_netlink(name: str, value: str) -> bool:
+    """Change a setting of an interface without /proc/sys, which is read-only in a container."""
+    *_, interface, setting = name.split("/")
+    try:
+        message = encode_link_setting(socket.if_nametoindex(interface), setting, int(value))
+        with NetlinkSocket(NETLINK_ROUTE) as channel:
+            return not execute_messages(channel, [message])
+    except (KeyError, KeepaliveError, OSError):
+        return False

@@ -1,33 +1,28 @@
-"""Interfaces with the virtual MAC address of an instance (macvlan), and ipvlan interfaces.
+"""Which interfaces with a virtual MAC address (macvlan) and ipvlan interfaces the host needs. Pure.
 
-They have the names, the mode and the sysctls that keepalived gives them. Sysctls of other interfaces are
-restored when no instance needs them any more.
+They have the names, the mode and the sysctls that keepalived gives them.
 """
 
 from __future__ import annotations
 
-import errno
+import itertools
+import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.errors import KernelError
-from keepalive_py.kernel.codecs.rtnetlink import LinkEntry
-from keepalive_py.kernel.links import iproute
+from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, LinkEntry
 from keepalive_py.net import Address, Family
-from keepalive_py.system import log
 from keepalive_py.vrrp.actions import InterfaceSettings
-from keepalive_py.vrrp.interface.host_record import SYSCTLS, HostRecord, read_sysctl
 
 MAC_PREFIX: Final = {Family.INET: "00:00:5e:00:01", Family.INET6: "00:00:5e:00:02"}  # RFC 9568 section 7.3
-IPVLAN_FLAGS: Final = {"bridge": 0, "private": 1, "vepa": 2}  # linux/if_link.h
 NO_LINK_LOCAL: Final = 1  # addr_gen_mode: the address is copied from the base interface
+KINDS: Final = ("macvlan", "ipvlan")
+Links = Mapping[str, LinkEntry]
 
 
-@dataclass(frozen=True, slots=True)
-class VirtualLink:
+class VirtualLink(NamedTuple):
     """An interface above `base`. `hardware_address` "": an ipvlan interface."""
 
     name: str
@@ -38,26 +33,100 @@ class VirtualLink:
     group: int = 0
     has_ipv6: bool = False
 
+    @property
+    def kind(self) -> str:
+        return "macvlan" if self.hardware_address else "ipvlan"
 
-class VirtualLinks:
-    """The interfaces of the configuration. `by_place` has them by name of the instance and of the base."""
+    def lower_index(self, links: Links) -> int | None:
+        """Return the index of the link below. The kernel does not stack interfaces of one kind."""
+        base = links.get(self.base)
+        if base is None:
+            return None
+        return base.base if base.kind == self.kind else base.ifindex
 
-    def __init__(self, record: HostRecord) -> None:
-        self.record = record
+    def matches(self, entry: LinkEntry, links: Links) -> bool:
+        """Tell whether a link of the host is this one, apart from its name."""
+        has_address = self.hardware_address in ("", entry.hardware_address.hex(":"))
+        return has_address and (entry.kind, entry.base) == (self.kind, self.lower_index(links))
+
+
+class LinkChanges(NamedTuple):
+    """Steps in the order in which they are executed."""
+
+    deleted: list[LinkEntry]
+    created: list[tuple[VirtualLink, int]]  # with the index of the base
+    sysctls: dict[str, int]  # all that are wanted, by path below /proc/sys/net
+    set_up: list[tuple[str, int | None]]  # with the index of its VRF, if that has to change
+
+
+class LinkPlan:
+    """`by_place` has the interfaces by name of the instance and of the base. `claimed` are the names that
+    earlier plans had."""
+
+    def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
+        self.settings = settings
         self.by_place: dict[tuple[str, str], VirtualLink] = {}
+        self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
+        needed = [(each, _virtual_link(each, base)) for each in settings.instances for base in _bases(each)]
+        if needed:
+            self._choose_names(needed, links)
+        self.by_name = {link.name: link for link in self.by_place.values()}
 
-    def plan(self, settings: InterfaceSettings, links: Mapping[str, LinkEntry]) -> None:
-        """Choose the interfaces and their names. One that exists keeps its name."""
-        before, self.by_place = self.by_place, {}
-        taken = set(links) - {link.name for link in before.values()} - self.record.links
-        for instance in settings.instances:
-            for base in _bases(instance):
-                prefix = settings.vmac_prefix if base == instance.interface else settings.vmac_address_prefix
-                link = _virtual_link(instance, base, prefix, taken)
-                if link.hardware_address:
-                    link = replace(link, name=_find_vmac(link, links) or link.name)
-                taken.add(link.name)
-                self.by_place[instance.name, base] = link
+    def _choose_names(self, needed: list[tuple[VrrpInstance, VirtualLink]], links: Links) -> None:
+        """Keep the name of a VMAC that exists, unless the configuration wants another one. It may be from
+        keepalived, and the kernel would not set a second one with its address up."""
+        vmacs: dict[tuple[int | None, str], str] = {
+            (entry.base, entry.hardware_address.hex(":")): name
+            for name, entry in links.items()
+            if entry.kind == "macvlan"
+        }
+        present = [vmacs.get((link.lower_index(links), link.hardware_address), "") for _, link in needed]
+        self._ours.update(filter(None, present))
+        self._ours.update(
+            link.name for _, link in needed if link.name in links and link.matches(links[link.name], links)
+        )
+        self._ours -= {link.base for _, link in needed}
+        taken = links.keys() - self._ours
+        # Names of the configuration first, then those that are in use, then new ones.
+        for (instance, link), found in sorted(
+            zip(needed, present, strict=True), key=lambda pair: (not pair[0][1].name, not pair[1])
+        ):
+            name = next(name for name in self._names(instance, link, found) if name not in taken)
+            taken.add(name)
+            self.by_place[instance.name, link.base] = link._replace(name=name)
+
+    def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
+        settings, number = self.settings, instance.virtual_router_id
+        prefix = settings.vmac_prefix if link.base == instance.interface else settings.vmac_address_prefix
+        if link.name:
+            yield link.name
+        if present.startswith(prefix) and re.fullmatch(r"\d*\.\d+", present.removeprefix(prefix)):
+            yield present
+        yield f"{prefix}.{number}"
+        if instance.family is Family.INET6:
+            yield f"{prefix}6.{number}"
+        yield from (f"{prefix}{count}.{number}" for count in itertools.count(1))
+
+    def changes(self, links: Links) -> LinkChanges:
+        """Return what makes the links of the host those of the plan."""
+        right = {
+            name for name, link in self.by_name.items() if name in links and link.matches(links[name], links)
+        }
+        possible = [link for link in self.by_name.values() if link.base in links]
+        vrfs = {entry.ifindex for entry in links.values() if entry.kind == "vrf"}
+        set_up = []
+        for link in possible:
+            entry = links[link.name] if link.name in right else None
+            vrf = links[link.base].master if links[link.base].master in vrfs else 0
+            moves = vrf != (entry.master if entry is not None and entry.master in vrfs else 0)
+            if entry is None or moves or not entry.flags & IFF_UP:
+                set_up.append((link.name, vrf if moves else None))
+        return LinkChanges(
+            [links[name] for name in sorted(self._ours - right) if name in links],
+            [(link, links[link.base].ifindex) for link in possible if link.name not in right],
+            dict(_sysctls(possible, self.settings)),
+            set_up,
+        )
 
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:
         """Return the interface of an address, or that of the instance (None)."""
@@ -90,72 +159,6 @@ class VirtualLinks:
             and {link.name, link.base} <= indexes.keys()
         }
 
-    @property
-    def is_used(self) -> bool:
-        """Tell whether there is something to create or to undo."""
-        return bool(self.by_place or self.record.links or self.record.originals)
-
-    def needs_repair(self, changed: Collection[str], links: Mapping[str, LinkEntry]) -> bool:
-        """Tell whether a change of these links calls for `create`: one of ours is missing, or its base may
-        have another link-local address."""
-        return any(
-            link.name not in links or (link.family is Family.INET6 and link.base in changed)
-            for link in self.by_place.values()
-            if link.base in links and (link.name in changed or link.base in changed)
-        )
-
-    def create(self, links: Mapping[str, LinkEntry], settings: InterfaceSettings) -> None:
-        """Create the missing interfaces and set the sysctls. Blocks."""
-        wanted = {link.name: link for link in self.by_place.values()}
-        if not wanted.keys() <= self.record.links:
-            self.record.links |= wanted.keys()
-            self.record.save()
-        for link in wanted.values():
-            base = links.get(link.base)
-            if base is not None:
-                self._create(link, base, links.get(link.name))
-        self.record.apply_sysctls(dict(_sysctls(wanted.values(), settings, self.record.originals)))
-        for name in wanted:
-            _change("set", f"set {name} up", ifname=name, state="up")
-
-    def remove_others(self) -> None:
-        """Delete the interfaces that we have made and that are not planned. Blocks."""
-        unneeded = self.record.links - {link.name for link in self.by_place.values()}
-        for name in unneeded:
-            _change("del", f"delete the interface {name}", ifname=name)
-        if unneeded:
-            self.record.links -= unneeded
-            self.record.save()
-
-    def remove_all(self) -> None:
-        """Delete all interfaces and restore all sysctls. Blocks."""
-        self.by_place = {}
-        self.remove_others()
-        self.record.apply_sysctls({})
-
-    def _create(self, link: VirtualLink, base: LinkEntry, existing: LinkEntry | None) -> None:
-        """Create the interface. One of the previous process is used again if it has the right address."""
-        if existing is not None:
-            if not link.hardware_address or existing.hardware_address.hex(":") == link.hardware_address:
-                return
-            _change("del", f"delete the interface {link.name}", ifname=link.name)
-        options: dict[str, Any] = {"ifname": link.name, "link": base.ifindex, "group": link.group}
-        if link.hardware_address:
-            options |= {"kind": "macvlan", "macvlan_mode": link.mode, "address": link.hardware_address}
-        else:
-            options |= {"kind": "ipvlan", "ipvlan_mode": 0, "ipvlan_flags": IPVLAN_FLAGS[link.mode]}
-        _change("add", f"create the interface {link.name} on {link.base}", **options)
-
-
-def _find_vmac(link: VirtualLink, links: Mapping[str, LinkEntry]) -> str:
-    """Return the name of the interface that has the MAC address on this base already, or "". It is from
-    keepalived or a previous process, and the kernel would not set a second one up."""
-    base = links.get(link.base)
-    above = (entry for entry in links.values() if base is not None and entry.base == base.ifindex)
-    return next(
-        (entry.name for entry in above if entry.hardware_address.hex(":") == link.hardware_address), ""
-    )
-
 
 def _bases(instance: VrrpInstance) -> Iterator[str]:
     """Yield the interfaces on which the instance needs one of its own."""
@@ -170,16 +173,12 @@ def _bases(instance: VrrpInstance) -> Iterator[str]:
             yield other
 
 
-def _virtual_link(instance: VrrpInstance, base: str, prefix: str, taken: Collection[str]) -> VirtualLink:
+def _virtual_link(instance: VrrpInstance, base: str) -> VirtualLink:
+    """Return the interface with the name that the configuration gives it, or with ""."""
     number = instance.virtual_router_id
     settings = instance.virtual_mac or instance.ipvlan
     assert settings is not None
-    names = [f"{prefix}.{number}", *(f"{prefix}{count}.{number}" for count in range(1, 1000))]
-    if instance.family is Family.INET6:
-        names.insert(1, f"{prefix}6.{number}")
-    if base == instance.interface and settings.interface is not None:
-        names.insert(0, settings.interface)
-    name = next(name for name in names if name not in taken)
+    name = (settings.interface or "") if base == instance.interface else ""
     if instance.virtual_mac is None:
         assert instance.ipvlan is not None
         return VirtualLink(name, base, instance.family, "", instance.ipvlan.mode, settings.group or 0)
@@ -191,9 +190,7 @@ def _virtual_link(instance: VrrpInstance, base: str, prefix: str, taken: Collect
     return VirtualLink(name, base, instance.family, address, group=settings.group or 0, has_ipv6=has_ipv6)
 
 
-def _sysctls(
-    links: Collection[VirtualLink], settings: InterfaceSettings, originals: Mapping[str, str]
-) -> Iterator[tuple[str, int]]:
+def _sysctls(links: Collection[VirtualLink], settings: InterfaceSettings) -> Iterator[tuple[str, int]]:
     """Yield the sysctls that make the host answer for a virtual MAC address on the right interface only."""
     for instance in settings.instances:
         if instance.promote_secondaries:
@@ -210,35 +207,3 @@ def _sysctls(
         yield f"ipv4/conf/{link.name}/rp_filter", 0
         yield f"ipv4/conf/{link.name}/promote_secondaries", 1
         yield f"ipv6/conf/{link.name}/disable_ipv6", int(not link.has_ipv6)
-    if any(link.family is Family.INET for link in macvlans):
-        yield from _reverse_path_filters({link.name for link in macvlans}, originals)
-
-
-def _reverse_path_filters(
-    excepted: Collection[str], originals: Mapping[str, str]
-) -> Iterator[tuple[str, int]]:
-    """Move the value of `all` to each interface: the kernel uses the maximum of both, so `all` would apply to
-    the macvlans, too."""
-
-    def original(interface: str) -> int:
-        path = f"ipv4/conf/{interface}/rp_filter"
-        return int(originals.get(path) or read_sysctl(path) or 0)
-
-    if original("all"):
-        yield "ipv4/conf/all/rp_filter", 0
-        for path in (SYSCTLS / "ipv4/conf").iterdir():
-            if path.name not in {"all", *excepted}:
-                yield f"ipv4/conf/{path.name}/rp_filter", max(original("all"), original(path.name))
-
-
-def _change(command: str, action: str, *, ifname: str, **options: Any) -> None:
-    try:
-        with iproute(action) as route:
-            if command == "add":
-                route.link(command, ifname=ifname, **options)
-            else:
-                for index in route.link_lookup(ifname=ifname):
-                    route.link(command, index=index, **options)
-    except KernelError as error:
-        if error.errno != errno.EEXIST:
-            log.warning(f"VRRP: {error}")

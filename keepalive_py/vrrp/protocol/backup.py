@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
 
-from keepalive_py.net import Address
+from keepalive_py.net import Address, parse_address
 from keepalive_py.vrrp.protocol.states import NEVER, Reason
 
 if TYPE_CHECKING:
@@ -51,12 +52,29 @@ class BackupRole:
         self._preempt_at = NEVER
         self._repeated_priority = 0
 
-    def configure(self, now: float) -> None:
-        """Use changed settings."""
+    def configure(self, now: float, former_down_time: float) -> None:
+        """Use changed settings. The timer goes on: frequent reloads must not prevent a takeover."""
         if self.router.settings.version == 2:
             self._master_interval = self.router.settings.advert_interval
         self._repeated_priority = 0
-        self.router.deadline = now + self.master_down_time
+        if self.master_down_time != former_down_time:
+            self.router.deadline = now + self.master_down_time
+
+    def export(self) -> dict[str, Any]:
+        """Return what this backup knows and waits for, as JSON values."""
+        return {
+            "master": None if self.master is None else str(self.master),
+            "priority": self.master_priority,
+            "interval": self._master_interval,
+            "preempt_at": None if self._preempt_at == NEVER else self._preempt_at,
+            "wants_master": self.wants_master,
+        }
+
+    def resume(self, saved: Mapping[str, Any]) -> None:
+        """Continue with the result of `export`."""
+        self.master = parse_address(saved["master"]) if saved["master"] else None
+        self.master_priority, self._master_interval = saved["priority"], saved["interval"]
+        self._preempt_at, self.wants_master = saved["preempt_at"] or NEVER, saved["wants_master"]
 
     def on_repeated_advert(self, now: float) -> bool:
         """Handle an advert that is equal to the last one. Return False if `on_advert` has to decide."""

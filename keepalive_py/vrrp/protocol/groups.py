@@ -6,6 +6,7 @@ of all, and when one gives way to a better master, all do.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from keepalive_py.vrrp.protocol.router import VirtualRouter
@@ -17,15 +18,28 @@ class GroupHost(Protocol):
         """Report the new state of a group."""
 
 
+def group_state(members: Sequence[VirtualRouter]) -> RouterState:
+    """Return the state that all members must have. One that has not started has no vote."""
+    started = [router for router in members if router.state is not RouterState.INIT]
+    if not started:
+        return RouterState.INIT
+    if any(router.faults for router in members):
+        return RouterState.FAULT
+    others = [router for router in started if router.state is not RouterState.MASTER]
+    if len(others) < len(started) and all(router.as_backup.wants_master for router in others):
+        return RouterState.MASTER
+    return RouterState.BACKUP
+
+
 class SyncGroup:
-    """`state` is the state that all members have or are about to get."""
+    """`state` is the last result of `group_state`, which was reported."""
 
     def __init__(self, name: str, host: GroupHost, members: tuple[VirtualRouter, ...]) -> None:
         self.name = name
         self.host = host
         self.state = RouterState.INIT
-        self.has_waited = False  # for the first results of tracked objects
         self._members = members
+        self._is_settling = False
         for router in members:
             router.group = self
 
@@ -42,39 +56,55 @@ class SyncGroup:
     def start(self, now: float) -> None:
         """Start all members, when each of them is ready."""
         self.state = RouterState.FAULT if self.has_fault() else RouterState.BACKUP
-        if not self.has_waited:
+        trackers = (tracked for router in self._members for tracked in router.settings.trackers)
+        needs_script = any(tracked.kind == "script" and not tracked.weight for tracked in trackers)
+        if not needs_script:
             self.host.on_group_state(self)
+        self._is_settling = True
         for router in self._members:
             router.start(now)
-        if self.has_waited:  # the same order of notifications as in keepalived
+        self._is_settling = False
+        if needs_script:  # the same order of notifications as in keepalived
             self.host.on_group_state(self)
-        if self.state is RouterState.FAULT:
-            self._sync(now, "")
-        elif all(router.settings.starts_as_owner for router in self._members):
+        if self.state is RouterState.BACKUP and all(
+            router.settings.starts_as_owner for router in self._members
+        ):
             for router in self._members:
                 router.deadline = now
 
     def may_become_master(self, router: VirtualRouter, now: float) -> bool:
         """Tell whether all other members are masters, or wait for this one."""
         return all(
-            other.state is RouterState.MASTER or other.as_backup.wants_master
+            other.state in (RouterState.MASTER, RouterState.INIT) or other.as_backup.wants_master
             for other in self._members
             if other is not router
         )
 
-    def on_member_state(self, router: VirtualRouter, now: float) -> None:
-        """Bring the other members to the state of this one."""
-        if router.state is self.state:
+    def settle(self, now: float, detail: str = "") -> None:
+        """Bring all members to the state of the group. Call it after anything has changed."""
+        if self._is_settling:
             return
-        self.state = router.state
-        router.host.log(None, f"VRRP_Group({self.name}) Syncing instances to {self.state.name} state")
-        self._sync(now, f"{router.settings.name} is {self.state.name}")
-        self.host.on_group_state(self)
+        before, self.state = self.state, group_state(self._members)
+        is_new = self.state not in (before, RouterState.INIT)
+        if is_new:
+            text = f"VRRP_Group({self.name}) Syncing instances to {self.state.name} state"
+            self._members[0].host.log(None, text)
+        self._is_settling = True
+        try:
+            self._sync(now, detail)
+        finally:
+            self._is_settling = False
+        if is_new:
+            self.host.on_group_state(self)
 
     def _sync(self, now: float, detail: str) -> None:
         for router in self._members:
+            if router.state in (RouterState.INIT, self.state):
+                continue
             if self.state is RouterState.MASTER:
                 router.become_master(now, Reason.GROUP, detail)
+            elif router.faults:
+                router.follow_faults(now)
             elif self.state is RouterState.FAULT:
                 router.enter_fault(now, Reason.GROUP, detail)
             elif router.state is RouterState.FAULT:

@@ -12,11 +12,13 @@ if TYPE_CHECKING:
 
 
 class MasterRole:
-    """`gratuitous_at` is the time of the next gratuitous ARP."""
+    """`gratuitous_at` is the time of the next gratuitous ARP. From `missed_at` on a backup may have taken
+    over, unless another advert was sent."""
 
     def __init__(self, router: VirtualRouter) -> None:
         self.router = router
         self.gratuitous_at = NEVER
+        self.missed_at = NEVER
         self._gratuitous_repeat = 0
 
     def begin(self, now: float) -> None:
@@ -30,7 +32,7 @@ class MasterRole:
     def end(self) -> None:
         """Remove the addresses. `resign` tells the other nodes about it."""
         self.router.statistics.release_master += 1
-        self.gratuitous_at = NEVER
+        self.gratuitous_at = self.missed_at = NEVER
         self.router.host.remove_state(self.router)
 
     def resign(self) -> None:
@@ -38,9 +40,31 @@ class MasterRole:
         self.router.host.send_advert(self.router, 0)
         self.router.host.log(self.router, "sent 0 priority", detail=True)
 
+    def offer(self, now: float) -> None:
+        """Let a backup take over, also one that does not preempt. Without one this router stays master."""
+        router = self.router
+        members = router.group.members() if router.group is not None else (router,)
+        self.resign()
+        router.deadline = now + 2 * max(member.settings.advert_interval for member in members)
+        self.missed_at = NEVER
+
     def send_advert(self, now: float) -> None:
-        self.router.host.send_advert(self.router, self.router.priority)
-        self.router.deadline = now + self.router.settings.advert_interval
+        router, settings = self.router, self.router.settings
+        router.host.send_advert(router, router.priority)
+        router.deadline = now + settings.advert_interval
+        self.missed_at = now + max(settings.down_timer_adverts, 2) * settings.advert_interval
+
+    def on_missed(self, now: float) -> None:
+        """Handle a pause of this host. The neighbours may have learnt another master meanwhile."""
+        router, settings = self.router, self.router.settings
+        late, self.missed_at = now - self.missed_at, NEVER
+        router.host.log(router, "this host sent no adverts for some time: another node may be master")
+        other = settings.yields_after_pause_to
+        skew_unit = 1.0 if settings.version == 2 else settings.advert_interval
+        if other is not None and late >= skew_unit * (256 - other) / 256:
+            router.become_backup(now, Reason.PAUSED, "")
+        else:
+            self.repeat_gratuitous_after_split(now)
 
     # ------------------------------------------------------------ adverts of other masters
 

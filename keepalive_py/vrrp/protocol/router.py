@@ -70,6 +70,8 @@ class VirtualRouter:
         """Leave INIT, when the interface and all trackers are known."""
         if self.faults:
             self._change(RouterState.FAULT, now, Reason.START, ", ".join(self.faults.values()))
+        elif self.group is not None and self.group.state in (RouterState.MASTER, RouterState.FAULT):
+            self._change(self.group.state, now, Reason.GROUP, "")
         elif self.settings.starts_as_owner and self.group is None:
             self._change(RouterState.MASTER, now, Reason.START, "priority 255")
         else:
@@ -83,15 +85,18 @@ class VirtualRouter:
 
     def set_fault(self, key: str, detail: str | None, now: float) -> None:
         """Begin a fault, or end it (None). The last one that ends makes the router a backup again."""
-        had_faults = bool(self.faults)
         if detail is None:
             self.faults.pop(key, None)
         else:
             self.faults[key] = detail
-        if self.state is RouterState.INIT or had_faults == bool(self.faults):
+        self.follow_faults(now)
+
+    def follow_faults(self, now: float) -> None:
+        """Enter or leave FAULT, as `faults` says."""
+        if self.state is RouterState.INIT:
             return
         if self.faults:
-            self.enter_fault(now, Reason.FAULT, detail or "")
+            self.enter_fault(now, Reason.FAULT, ", ".join(self.faults.values()))
         else:
             self.leave_fault(now)
 
@@ -117,17 +122,20 @@ class VirtualRouter:
 
     def configure(self, settings: RouterSettings, now: float) -> None:
         """Use new settings without a change of state. A master sends an advert at once."""
+        down_time = self.as_backup.master_down_time
         self.settings = settings
         self.source = settings.source or self.source
         if self.state is RouterState.MASTER:
             self.deadline = now
         elif self.state is RouterState.BACKUP:
-            self.as_backup.configure(now)
+            self.as_backup.configure(now, down_time)
 
     # ------------------------------------------------------------ time and adverts
 
     def on_timer(self, now: float) -> None:
         """Do everything that is due."""
+        if now > self.as_master.missed_at:
+            self.as_master.on_missed(now)
         if now >= self.as_master.gratuitous_at:
             self.as_master.repeat_gratuitous(now)
         if now < self.deadline:
@@ -142,6 +150,8 @@ class VirtualRouter:
         self.statistics.advert_rcvd += 1
         if priority == 0:
             self.statistics.pri_zero_rcvd += 1
+        if now > self.as_master.missed_at:
+            self.as_master.on_missed(now)
         if self.state is RouterState.BACKUP:
             self.as_backup.on_advert(priority, source, interval, now)
         elif self.state is RouterState.MASTER:
@@ -171,7 +181,7 @@ class VirtualRouter:
             self.as_master.resign()
             self.host.remove_state(self)
         self.state = RouterState.INIT
-        self.deadline = self.as_master.gratuitous_at = NEVER
+        self.deadline = self.as_master.gratuitous_at = self.as_master.missed_at = NEVER
 
     def _change(self, state: RouterState, now: float, reason: Reason, detail: str) -> None:
         previous, self.state = self.state, state
@@ -189,11 +199,13 @@ class VirtualRouter:
             self.deadline = NEVER
         self.host.on_state(self, reason, detail)
         if self.group is not None:
-            self.group.on_member_state(self, now)
+            self.group.settle(now, f"{self.settings.name} is {state.name}")
 
 
 class SyncMember(Protocol):
     """What a router asks of its sync group."""
+
+    state: RouterState
 
     def members(self) -> tuple[VirtualRouter, ...]: ...
 
@@ -201,4 +213,4 @@ class SyncMember(Protocol):
 
     def may_become_master(self, router: VirtualRouter, now: float) -> bool: ...
 
-    def on_member_state(self, router: VirtualRouter, now: float) -> None: ...
+    def settle(self, now: float, detail: str = "") -> None: ...

@@ -70,6 +70,7 @@ class RouterSettings:
     starts_as_owner: bool = False  # takes over at once
     preempt: bool = True
     preempt_delay: float = 0.0
+    yields_after_pause_to: int | None = None  # `timer_expired_backup`: the highest priority of the others
     authentication: Authentication = Authentication.NONE
     password: bytes = b""
     hmac: HmacSettings | None = None

@@ -30,6 +30,8 @@ class Reason(enum.Enum):
     RECOVERED = "fault ended"
     GROUP = "sync group"
     STATE_LOST = "address removed by another program"
+    PAUSED = "host was paused"
+    UPGRADE = "change during an upgrade"
     STOP = "stop"
 
 

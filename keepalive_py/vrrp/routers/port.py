@@ -41,7 +41,7 @@ class Port:
         self.changed_at = time.time()
         self.reason = ""
         self.refused: dict[str, Any] = {}
-        self.is_started = False
+        self.socket_problem = ""
         self.last_advert: object = None
         self._read_adverts = read_adverts
         self._reset_timers = reset_timers
@@ -57,14 +57,16 @@ class Port:
         self.router.configure(settings, self._loop.time())
         self.schedule()
 
+    @property
+    def is_started(self) -> bool:
+        return self.router.state is not RouterState.INIT
+
     def depends_on(self, interface: str) -> bool:
-        """Tell whether the state of an interface matters to the router."""
-        settings = self.router.settings
-        own = settings.interface or self.instance.vrf
+        """Tell whether the state of an interface can matter to the router."""
+        settings, instance = self.router.settings, self.instance
         return (
-            self.endpoint is None  # it may be the missing VMAC
-            or interface in (own, self.endpoint.interface)
-            or (settings.tracks_source and not settings.interface)
+            interface == (settings.interface or instance.vrf)
+            or (settings.source or instance.virtual_mac or instance.ipvlan) is not None
             or any(tracked.name == interface for tracked in settings.trackers if tracked.kind == "interface")
         )
 

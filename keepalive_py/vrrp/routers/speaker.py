@@ -1,26 +1,35 @@
-"""All virtual routers of this host: packets, timers and links in, adverts and addresses out."""
+"""All virtual routers of this host: packets, timers and links in, adverts and addresses out.
+
+After each event `evaluate` computes faults and priorities anew, and the states follow. No method awaits.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.net import Family
 from keepalive_py.vrrp import messages
-from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, InterfaceState
+from keepalive_py.vrrp.actions import HostChanged, InstanceStateLost, InterfaceEvent, InterfaceState
 from keepalive_py.vrrp.adverts.exchange import AdvertExchange
 from keepalive_py.vrrp.process_settings import VrrpSettings
-from keepalive_py.vrrp.protocol.groups import SyncGroup
+from keepalive_py.vrrp.protocol.groups import SyncGroup, group_state
 from keepalive_py.vrrp.protocol.settings import RouterSettings, match_routers
 from keepalive_py.vrrp.protocol.states import Reason, RouterState
 from keepalive_py.vrrp.protocol.trackers import Effect, TrackedObject, effect_of
 from keepalive_py.vrrp.routers.host import RouterHost
 from keepalive_py.vrrp.routers.link_states import LinkStates
 from keepalive_py.vrrp.routers.port import Port
+from keepalive_py.vrrp.routers.saved import Saved, export_port, match_saved, resume_port
 
 __all__ = ["Speaker"]
+
+HOST_FAULTS: Final = ("interface", "address", "socket", "host")  # the beginnings of their keys
+LAST_PRIORITY: Final = 1
+SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 
 
 class Speaker:
@@ -37,15 +46,16 @@ class Speaker:
         self.links = LinkStates(interfaces, self.on_interface_event)
         self.yielding: Mapping[str, str] = {}
         self.starts_at = 0.0
+        self._has_stale_values = False
+        self._timer: asyncio.TimerHandle | None = None
         self._host = RouterHost(self.ports, interfaces, self.adverts, notify)
         self._loop = asyncio.get_running_loop()
 
     # ------------------------------------------------------------ configuration
 
-    async def configure(
-        self, settings: VrrpSettings, masters: Collection[str] = (), yielding: Mapping[str, str] | None = None
-    ) -> None:
-        """Use new settings. Adverts of unchanged masters go on meanwhile."""
+    def configure(self, message: messages.Configure, saved: Saved | None = None) -> None:
+        """Use new settings. `saved`: the result of `export` in the process that this one continues."""
+        settings, now = message.settings, self._loop.time()
         is_first = not self.settings.is_used
         self.links.configure(settings.link_delays)
         self.adverts.logs_unknown_routers = settings.logs_unknown_routers
@@ -55,25 +65,27 @@ class Speaker:
         for name in self.ports.keys() - former.values():
             self._remove(name, is_deleted=name not in instances)
         renamed = {old: new for new, old in former.items() if old != new}
-        await self.interfaces.configure(settings.interfaces, masters, renamed)
         if is_first:
             delay = max((router.startup_delay for router in settings.routers), default=0.0)
             since_boot = time.clock_gettime(time.CLOCK_BOOTTIME)
-            self.starts_at = self._loop.time() + max(delay, settings.boot_delay - since_boot)
-        self.yielding = yielding or {}
+            self.starts_at = (
+                saved["starts_at"] if saved else now + max(delay, settings.boot_delay - since_boot)
+            )
+        self.yielding, self.values = message.yielding, dict(message.values)
         kept = {new: self.ports[old] for new, old in former.items()}
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
             self._use(new, instances[new.name], kept.get(new.name))
-        self._join_groups(masters)
-        self.adverts.open_sockets(self.ports.values())
-        for port in self.ports.values():
-            if port.router.settings.name in masters and not port.is_started:
-                port.is_started = True
-                port.router.continue_as_master(self._loop.time())
-        for port in self.ports.values():
-            self.evaluate(port)
-        self._start_when_due()
+        if saved:
+            for name, state in match_saved(saved, settings.routers).items():
+                resume_port(self.ports[name], state, now)
+        else:
+            for name in filter(self.ports.__contains__, message.masters):
+                self.ports[name].router.continue_as_master(now)
+        masters = {name for name, port in self.ports.items() if port.router.state is RouterState.MASTER}
+        self.interfaces.configure(settings.interfaces, masters, renamed)
+        self._join_groups(is_first=is_first)
+        self._look_again()
 
     def _use(self, settings: RouterSettings, instance: VrrpInstance, port: Port | None) -> None:
         if port is None:
@@ -98,8 +110,8 @@ class Speaker:
         reason = "removed by a reload" if is_deleted else "replaced by a reload"
         self.notify(messages.StateChanged(name, state, port.router.priority, reason))
 
-    def _join_groups(self, masters: Collection[str]) -> None:
-        """Build the groups again, with the state that they had."""
+    def _join_groups(self, *, is_first: bool) -> None:
+        """Build the groups again, with the state that was reported last."""
         states = {name: group.state for name, group in self.groups.items()}
         for port in self.ports.values():
             port.router.group = None
@@ -107,31 +119,22 @@ class Speaker:
         for group in self.settings.groups:
             members = tuple(self.ports[name].router for name in group.members)
             self.groups[group.name] = SyncGroup(group.name, self._host, members)
-            first = RouterState.MASTER if set(group.members) <= set(masters) else RouterState.INIT
+            first = group_state(members) if is_first else RouterState.INIT
             self.groups[group.name].state = states.get(group.name, first)
 
     def _start_when_due(self) -> None:
         """Start the routers whose trackers are known, at the end of `vrrp_startup_delay`."""
         now = self._loop.time()
-        if now < self.starts_at:
-            self._loop.call_at(self.starts_at, self._start_when_due)
+        if now < self.starts_at or not self.interfaces.is_prepared:
             return
-        grouped = {id(router) for group in self.groups.values() for router in group.members()}
         for port in self.ports.values():
-            if id(port.router) not in grouped and not port.is_started and self._is_ready(port):
-                port.is_started = True
+            if port.router.group is None and not port.is_started and self._is_ready(port):
                 port.router.start(now)
-                port.schedule()
         for group in self.groups.values():
             ports = [self.ports[router.settings.name] for router in group.members()]
             waiting = [port for port in ports if not port.is_started]
-            if not waiting:
+            if not waiting or not all(self._is_ready(port) for port in ports):
                 continue
-            if not all(self._is_ready(port) for port in ports):
-                group.has_waited = True
-                continue
-            for port in waiting:
-                port.is_started = True
             if len(waiting) == len(ports):
                 group.start(now)
             else:
@@ -155,43 +158,90 @@ class Speaker:
 
     # ------------------------------------------------------------ links and trackers
 
+    def _look_again(self) -> None:
+        self.adverts.open_sockets(self.ports.values())
+        self.evaluate(self.ports.values())
+
     def on_interface_event(self, event: InterfaceEvent) -> None:
         if isinstance(event, InstanceStateLost):
             port = self.ports.get(event.instance)
             if port is not None:
                 port.router.lose_state(event.what, self._loop.time())
                 port.schedule()
-            return
-        concerned = [port for port in self.ports.values() if port.depends_on(event.interface)]
-        if concerned:
-            self.adverts.open_sockets(self.ports.values())
-        for port in concerned:
-            self.evaluate(port)
-        self._start_when_due()
+        elif isinstance(event, HostChanged):
+            self._look_again()
+        elif any(port.depends_on(event.interface) for port in self.ports.values()):
+            self._look_at(self._loop.time())  # once for all links that have changed together
+
+    def _look_at(self, when: float) -> None:
+        if self._timer is None or when < self._timer.when():
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_at(when, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._look_again()
 
     def on_values(self, values: Iterable[tuple[TrackedObject, int]]) -> None:
         """Use new results of tracked objects."""
-        changed = {key for key, value in values if self.values.get(key) != value}
-        self.values.update(values)
+        changed = {key: value for key, value in values if self.values.get(key) != value}
+        self.values.update(changed)
+        self.evaluate(
+            [
+                port
+                for port in self.ports.values()
+                if any((tracked.kind, tracked.name) in changed for tracked in port.router.settings.trackers)
+            ]
+        )
+
+    def distrust_values(self, is_stale: bool) -> None:
+        """Say whether the results of tracked objects are too old. A router that depends on one is then master
+        only if no other node can be."""
+        self._has_stale_values = is_stale
+        self.evaluate(self.ports.values())
         for port in self.ports.values():
-            if any((tracked.kind, tracked.name) in changed for tracked in port.router.settings.trackers):
-                self.evaluate(port)
+            if port.router.state is RouterState.MASTER and self._is_in_doubt(port):
+                port.router.as_master.offer(self._loop.time())
+
+    def _is_in_doubt(self, port: Port) -> bool:
+        group = port.router.group
+        return self._has_stale_values and any(
+            tracked.kind != "interface"
+            for member in ((port.router,) if group is None else group.members())
+            for tracked in member.settings.trackers
+        )
+
+    def evaluate(self, ports: Collection[Port]) -> None:
+        """Bring faults and priorities of these routers up to date, and the states of all."""
+        now = self._loop.time()
+        effects = [(port, self._effect_on(port)) for port in ports]
+        for port, effect in effects:  # all first, so that a group stays in FAULT from one cause to the next
+            port.router.faults = self._faults(port, effect)
+        for port, effect in effects:
+            port.router.follow_faults(now)
+            port.router.set_priority(LAST_PRIORITY if self._is_in_doubt(port) else effect.priority, now)
+            port.schedule()
+            if port.socket_problem:
+                self._look_at(now + SOCKET_RETRY_INTERVAL)
+        for group in self.groups.values():
+            group.settle(now)
+        if now < self.starts_at:
+            self._look_at(self.starts_at)
         self._start_when_due()
 
-    def evaluate(self, port: Port) -> None:
-        """Bring priority and faults of a router up to date."""
-        router, now = port.router, self._loop.time()
-        effect = self._effect_on(port)
-        faults = {**effect.faults, **self._own_faults(port)}
-        if reason := self.yielding.get(router.settings.name):
-            faults["yield"] = reason
-        for key, detail in faults.items():  # first, so that a router stays in FAULT from one to the next
-            if router.faults.get(key) != detail:
-                router.set_fault(key, detail, now)
-        for key in [key for key in router.faults if key not in faults and key != "socket"]:
-            router.set_fault(key, None, now)
-        router.set_priority(effect.priority, now)
-        port.schedule()
+    def _faults(self, port: Port, effect: Effect) -> dict[str, str]:
+        faults = {
+            **effect.faults,
+            **self._own_faults(port),
+            "socket": port.socket_problem,
+            "host": self.interfaces.fault_of(port.instance),
+            "yield": self.yielding.get(port.router.settings.name, ""),
+        }
+        if not self.interfaces.is_prepared:  # what is missing may be a VMAC or static address that comes next
+            faults = {key: text for key, text in faults.items() if not key.startswith(HOST_FAULTS)}
+            faults |= {key: text for key, text in port.router.faults.items() if key.startswith(HOST_FAULTS)}
+        return {key: text for key, text in faults.items() if text}
 
     def _own_faults(self, port: Port) -> dict[str, str]:
         """Return what is wrong with the interface of a router."""
@@ -206,6 +256,9 @@ class Speaker:
         source = settings.source
         if settings.tracks_source and source and not self.interfaces.has_address(interface, source):
             return {"address": f"no address {source}"}
+        receives_at_source = settings.group is None and source not in settings.addresses
+        if source and receives_at_source and not self.interfaces.has_address("", source):
+            return {"address": f"no address {source}"}  # it would hear no advert, and be a second master
         if port.writer is None:
             kind = "IPv4" if settings.family is Family.INET else "link-local IPv6"
             return {"address": f"no {kind} address for interface"}
@@ -216,8 +269,22 @@ class Speaker:
     def yield_mastership(self, reasons: Mapping[str, str]) -> None:
         """Hand the addresses of these instances over to other nodes. All others take part."""
         self.yielding = reasons
-        for port in list(self.ports.values()):
-            self.evaluate(port)
+        self.evaluate(self.ports.values())
+
+    def export(self) -> dict[str, Any]:
+        """Return the state of all routers as JSON values."""
+        now = self._loop.time()
+        return {
+            "routers": [export_port(port, now) for port in self.ports.values()],
+            "values": [(*key, value) for key, value in self.values.items()],
+            "starts_at": self.starts_at,
+        }
+
+    def advertise(self) -> None:
+        """Send the adverts of all masters now."""
+        for port in self.ports.values():
+            if port.router.state is RouterState.MASTER:
+                port.router.as_master.send_advert(self._loop.time())
 
     def stop(self) -> None:
         """Tell the other nodes that this one leaves, and remove all addresses."""
@@ -227,3 +294,5 @@ class Speaker:
             self.notify(messages.StateChanged(name, "STOP", port.router.priority, Reason.STOP.value))
         for name in self.groups:
             self.notify(messages.GroupChanged(name, "STOP"))
+        self.ports.clear()  # so that no event starts them again
+        self.groups = {}

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from keepalive_py.bfd.component import BfdChecks
 from keepalive_py.config.model import Config, VirtualServer
@@ -18,6 +19,8 @@ from keepalive_py.vrrp.trackers.processes import ProcessTrackers
 from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
 
 __all__ = ["AllTrackers", "names_of"]
+
+MAX_CHECK_WAIT: Final = 60.0  # s for the first checks of a service after an upgrade
 
 T = TypeVar("T")
 OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
@@ -38,6 +41,7 @@ class AllTrackers:
         self._on_values = on_values
         self._services = services
         self._tracked_services: frozenset[str] = frozenset()
+        self._unchecked: dict[str, float] = {}  # services with an inherited result, and until when it counts
         self._bfd = bfd
         self._scripts = ScriptTrackers(launcher, lambda name, value: self._set("script", name, value))
         self._processes = ProcessTrackers(lambda name, value: self._set("process", name, value))
@@ -48,12 +52,22 @@ class AllTrackers:
         self._files.attach(loop)
         bfd.on_session = self._on_session
 
-    def configure(self, config: Config, settings: VrrpSettings) -> None:
-        """Track what `settings` needs, and nothing else."""
-        names = names_of(settings)
-        self.values = {key: value for key, value in self.values.items() if key in names}
-        self._scripts.configure(_select(config.vrrp_scripts, names, "script"))
-        self._processes.configure(_select(config.vrrp_processes, names, "process"))
+    def configure(
+        self,
+        config: Config,
+        settings: VrrpSettings,
+        inherited: Mapping[TrackedObject, int | None] | None = None,
+    ) -> None:
+        """Track what `settings` needs, and nothing else. `inherited` has the results of the previous program,
+        None for unknown ones: they count until there are new ones."""
+        names, before = names_of(settings), inherited or {}
+        known = {**before, **self.values}
+        self.values = {key: value for key, value in known.items() if key in names and value is not None}
+        self._scripts.configure(_select(config.vrrp_scripts, names, "script"), _of_kind(before, "script"))
+        self._processes.configure(
+            _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
+        )
+        self._unchecked.update(dict.fromkeys(_of_kind(before, "service"), time.monotonic() + MAX_CHECK_WAIT))
         files = _select(config.track_files, names, "file")
         self._files.apply(files)
         for name in files:
@@ -72,11 +86,20 @@ class AllTrackers:
         if not self._tracked_services:
             return
         found: dict[str, bool] = {}
+        unchecked = {name: end for name, end in self._unchecked.items() if time.monotonic() < end}
+        self._unchecked = {}
         for service in self._services():
             for name in names_of_service(service.vs) & self._tracked_services:
                 found[name] = found.get(name, True) and service.quorum_up
-        for name in self._tracked_services:
+                if name in unchecked and not all(checker.has_run for checker in service.checkers()):
+                    self._unchecked[name] = unchecked[name]
+        for name in self._tracked_services - self._unchecked.keys():
             self._set("service", name, int(found.get(name, False)))
+
+    def on_tick(self) -> None:
+        """Look for first results that caused no event."""
+        if self._unchecked:
+            self.evaluate_services()
 
     def close(self) -> None:
         self._scripts.configure({})
@@ -102,6 +125,10 @@ def names_of(settings: VrrpSettings) -> frozenset[TrackedObject]:
         for tracked in router.trackers
         if tracked.kind != "interface"
     )
+
+
+def _of_kind(values: Mapping[TrackedObject, T], kind: str) -> dict[str, T]:
+    return {name: value for (each, name), value in values.items() if each == kind}
 
 
 def _select(blocks: Mapping[str, T], names: Iterable[TrackedObject], kind: str) -> dict[str, T]:

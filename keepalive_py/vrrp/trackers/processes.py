@@ -71,8 +71,11 @@ class ProcessTrackers:
         self._pending: dict[str, tuple[int, float]] = {}  # a new value, and when it counts
         self._task: asyncio.Task[None] | None = None
 
-    def configure(self, trackers: Mapping[str, ProcessTracker]) -> None:
-        """Watch these processes and no others."""
+    def configure(
+        self, trackers: Mapping[str, ProcessTracker], inherited: Mapping[str, int | None] | None = None
+    ) -> None:
+        """Watch these processes and no others. `inherited`: the values of the previous program."""
+        self._values.update((name, value) for name, value in (inherited or {}).items() if value is not None)
         self._trackers = trackers
         self._values = {name: value for name, value in self._values.items() if name in trackers}
         if trackers and self._task is None:

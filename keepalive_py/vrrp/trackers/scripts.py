@@ -31,6 +31,10 @@ class ScriptRun:
         self._child: Child | None = None
         self._timer: asyncio.TimerHandle | None = None
 
+    def continue_with(self, value: int | None, *, has_result: bool) -> None:
+        """Keep the value from before a reload or upgrade: `init_fail` is for the start."""
+        self.value, self._has_result = value, has_result and value is not None
+
     def start(self) -> None:
         """Start the script, and again after each interval. Skip it while it runs."""
         loop = asyncio.get_running_loop()
@@ -100,14 +104,23 @@ class ScriptTrackers:
         self._on_value = on_value
         self.runs: dict[str, ScriptRun] = {}
 
-    def configure(self, scripts: Mapping[str, TrackScript]) -> None:
-        """Run these scripts and no others. An unchanged one keeps its result."""
-        for name in list(self.runs):
-            if scripts.get(name) != self.runs[name].script:
-                self.runs.pop(name).stop()
+    def configure(
+        self, scripts: Mapping[str, TrackScript], inherited: Mapping[str, int | None] | None = None
+    ) -> None:
+        """Run these scripts and no others. Each keeps its value; `inherited` has those of the previous
+        program, None for an unknown one."""
+        stopped = {name: run for name, run in self.runs.items() if scripts.get(name) != run.script}
+        for name in stopped:
+            self.runs.pop(name).stop()
         for name, script in scripts.items():
-            if name not in self.runs:
-                run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value)
-                if run.value is not None:
-                    self._on_value(name, run.value)
-                run.start()
+            if name in self.runs:
+                continue
+            run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value)
+            if name in stopped:
+                run.continue_with(stopped[name].value, has_result=bool(stopped[name].result))
+                run.result = stopped[name].result
+            elif inherited and name in inherited:
+                run.continue_with(inherited[name], has_result=True)
+            if run.value is not None:
+                self._on_value(name, run.value)
+            run.start()

@@ -11,7 +11,7 @@ from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.interfaces import LinkDelay
 from keepalive_py.config.model import Config
 from keepalive_py.vrrp.actions import Link, LinkChanged
-from keepalive_py.vrrp.messages import StateChanged
+from keepalive_py.vrrp.messages import Configure, StateChanged
 from keepalive_py.vrrp.routers.speaker import Speaker
 from keepalive_py.vrrp.settings import build_settings
 
@@ -24,7 +24,12 @@ class Interfaces:
     def __init__(self) -> None:
         self.is_up = True
 
-    async def configure(self, settings: Any, masters: Any = (), renamed: Any = ()) -> None: ...
+    is_prepared = True
+
+    def fault_of(self, instance):
+        return ""
+
+    def configure(self, settings: Any, masters: Any = (), renamed: Any = ()) -> None: ...
 
     def link(self, name: str) -> Link | None:
         return Link(name, 1, self.is_up, 1500, b"") if name == "lo" else None
@@ -44,14 +49,14 @@ def config(interface: str, *delays: LinkDelay) -> Config:
 async def test_a_missing_interface_is_a_fault_of_its_instance() -> None:
     sent: list[Any] = []
     speaker = Speaker(Interfaces(), sent.append)  # type: ignore[arg-type]
-    await speaker.configure(build_settings(config("eth9")))
+    speaker.configure(Configure(build_settings(config("eth9"))))
     assert sent == [StateChanged("V", "FAULT", 100, "start", "interface eth9 does not exist")]
 
 
 async def test_a_link_that_is_down_for_a_moment_does_not_count() -> None:
     interfaces = Interfaces()
     speaker = Speaker(interfaces, lambda message: None)  # type: ignore[arg-type]
-    await speaker.configure(build_settings(config("lo", LinkDelay("lo", 0.1, 0.0))))
+    speaker.configure(Configure(build_settings(config("lo", LinkDelay("lo", 0.1, 0.0)))))
     interfaces.is_up = False
     speaker.on_interface_event(LinkChanged("lo"))
     assert speaker.links.is_up("lo")

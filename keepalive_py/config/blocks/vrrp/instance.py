@@ -50,7 +50,6 @@ from keepalive_py.config.schema.value_types import (
     ScriptLine,
     Seconds,
     Switch,
-    Text,
 )
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Family, family_of
@@ -62,6 +61,20 @@ OWNER: Final = 255
 ADDRESS_LINES: Final = Lines(AddressLine(), list_of)
 COUNT: Final = Integer(1, 2**31 - 1)
 DELAY: Final = Integer(0, 4294)
+
+
+@dataclass(frozen=True, slots=True)
+class OtherPriority(Kind):
+    """The highest priority of the other nodes; without a number, the highest possible one."""
+
+    name: str = "[priority]"
+
+    def parse(self, line: LogicalLine) -> int:
+        text = line.text(1)
+        return OWNER - 1 if text is None else Integer(1, OWNER - 1, fallback=OWNER - 1).read(text)
+
+    def write(self, value: int) -> str:
+        return str(value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,11 +179,6 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         extra_keyword(
             "linkbeat_use_polling", Flag(), deprecated="linkbeat_interfaces", doc="Poll the interface.",
             no_effect_reason="the kernel reports changes",
-        ),
-        extra_keyword(
-            "timer_expired_backup", Text(), aliases=("thread_timer_expired",), since=NEWER,
-            on_missing=OnMissingValue.QUIET, doc="Give up mastership after a long pause of the host.",
-            no_effect_reason="a host that was late always waits for one more advert before it takes over",
         ),
     )  # fmt: skip
 
@@ -292,6 +300,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     notify_master_rx_lower_pri: Script | None = keyword(
         "notify_master_rx_lower_pri", ScriptLine(), doc="Script to run after an advert with lower priority.",
         **SCRIPT,
+    )  # fmt: skip
+    timer_expired_backup: int | None = keyword(
+        "timer_expired_backup", OtherPriority(), default=None, aliases=("thread_timer_expired",), since=NEWER,
+        doc="With nopreempt: become a backup after a pause in which a node of this priority takes over.",
     )  # fmt: skip
     sync_daemon_interface: str | None = keyword(
         "lvs_sync_daemon_interface", Interface(), default=None,

@@ -65,7 +65,7 @@ def test_a_thousand_addresses_leave_the_event_loop_free(host: Host) -> None:
     async def measure() -> None:
         host.interfaces.add_instance_state(master)
         before = time.monotonic()
-        while len(host.interfaces.state.addresses.ledger.applied) < 1000:
+        while len(host.interfaces.writer.addresses.held) < 1000:
             await asyncio.sleep(0)
             gaps.append(time.monotonic() - before)
             before = time.monotonic()
@@ -73,6 +73,11 @@ def test_a_thousand_addresses_leave_the_event_loop_free(host: Host) -> None:
     host.space.run(measure())
     assert len(host.addresses()) == 1001
     assert len(gaps) > 50  # each turn of the loop sets only a few
+
+
+def become_master(host, master):
+    host.interfaces.add_instance_state(master)
+    host.interfaces.send_gratuitous(master, 5)
 
 
 def test_gratuitous_frames_follow_the_addresses(host: Host) -> None:
@@ -85,8 +90,7 @@ def test_gratuitous_frames_follow_the_addresses(host: Host) -> None:
     )
 
     with host.captured() as frames:
-        host.do(host.interfaces.add_instance_state, master)
-        host.do(host.interfaces.send_gratuitous, master, 5)
+        host.do(become_master, host, master)
         expected = {arp.format("0a000064"): 5, arp.format("0a000065"): 5, advertisement: 5}
         host.wait(lambda: expected.items() <= dict(frames).items())
 
@@ -95,11 +99,11 @@ def test_the_rate_of_gratuitous_frames_and_their_end(host: Host) -> None:
     master = instance("10.0.0.100/24", "10.0.0.101/24")
     host.configure(master, garp_intervals=(("", 30.0),))
     with host.captured() as frames:
-        host.do(host.interfaces.send_gratuitous, master, 5)
+        host.do(become_master, host, master)
         host.wait(lambda: any("0a000064" in frame for frame in frames))
         host.do(host.interfaces.remove_instance_state, master)
         assert not any("0a000065" in frame for frame in frames)
-        assert not any(lane.queue for lane in host.interfaces.gratuitous._lanes.values())
+        assert not any(lane.queue for lane in host.interfaces.kernel.gratuitous._lanes.values())
 
 
 def test_leftovers_of_a_crash_are_removed_and_foreign_addresses_stay(host: Host) -> None:
@@ -112,7 +116,7 @@ def test_leftovers_of_a_crash_are_removed_and_foreign_addresses_stay(host: Host)
     host.new_process()
     host.configure(instance("10.0.0.100/24", "10.0.0.102/24"))  # .101 is not configured any more
 
-    assert host.addresses() == ["10.0.0.1/24", "10.0.0.102/24", "10.0.0.200/24"]
+    assert host.addresses() == ["10.0.0.1/24", "10.0.0.200/24"]
 
 
 def test_a_new_process_continues_as_master(host: Host) -> None:
@@ -131,13 +135,24 @@ def test_a_new_process_continues_as_master(host: Host) -> None:
     assert host.addresses() == ["10.0.0.1/24"]
 
 
-def test_a_foreign_address_is_never_removed(host: Host) -> None:
-    master = instance("10.0.0.100/24", "10.0.0.101/24")
-    host.configure(master)
-    host.space.ip("addr add 10.0.0.100/24 dev eth0")
-    host.do(host.interfaces.add_instance_state, master)
-    host.do(host.interfaces.remove_instance_state, master)
-    assert host.addresses() == ["10.0.0.1/24", "10.0.0.100/24"]
+@pytest.mark.parametrize("found", ["10.0.0.100/24", "10.0.0.100/32", "2001:db8::100/128"])
+def test_a_backup_removes_a_virtual_address_that_it_finds(host, found):
+    host.space.ip(f"addr add {found} dev eth0")
+    host.configure(instance("10.0.0.100/24", "2001:db8::100/64"))
+    assert host.addresses() == ["10.0.0.1/24"]
+    host.space.ip(f"addr add {found} dev eth0")
+    host.wait(lambda: host.addresses() == ["10.0.0.1/24"])
+
+
+def test_addresses_of_the_host_itself_stay(host):
+    host.space.ip(
+        "addr add 10.0.0.7/24 dev eth0", "addr add 10.0.5.1/24 dev eth0", "addr add 10.0.0.100/32 dev lo"
+    )
+    before = host.addresses(), host.addresses("lo")
+    backup = instance("10.0.0.1/32", "10.0.0.7/24", "10.0.0.100/32", source=ip_address("10.0.0.7"))
+    host.configure(backup, static_addresses=(address("10.0.5.1/24 dev eth0"),))
+    host.configure()
+    assert (host.addresses(), host.addresses("lo")) == before
 
 
 def test_a_foreign_route_or_rule_is_never_removed(host: Host) -> None:
@@ -349,7 +364,7 @@ def test_a_tracked_source_address_is_watched(host: Host) -> None:
     assert not host.interfaces.has_address("eth0", source)
     host.events.clear()
     host.space.ip("addr add 10.0.0.7/24 dev eth0")
-    host.wait(lambda: host.events == [LinkChanged("eth0")])
+    host.wait(lambda: LinkChanged("eth0") in host.events)
     assert host.interfaces.has_address("eth0", source)
     assert host.interfaces.has_address("", source)
 
@@ -367,3 +382,96 @@ def test_addresses_on_further_interfaces_have_gratuitous_arp_of_their_own(host: 
     with host.captured() as frames:
         host.do(host.interfaces.add_instance_state, master)
         host.wait(lambda: sum(count for frame, count in frames.items() if "0a000064ffff" in frame) >= 2)
+
+
+ROUTE = "10.9.0.0/16 via 10.0.0.2 dev eth0"
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ("link set eth0 down", "link set eth0 up"),
+        ("addr flush dev eth0", "addr add 10.0.0.1/24 dev eth0"),
+        (
+            "link del eth0", "link add eth0 up type veth peer name peer0", "link set peer0 up",
+            "addr add 10.0.0.1/24 dev eth0",
+        ),
+    ],
+    ids=["flap", "lease", "new link"],
+)  # fmt: skip
+def test_routes_that_the_kernel_drops_come_back(host, commands):
+    static = parse(RouteLine(), "10.8.0.0/16 via 10.0.0.2 dev eth0")
+    host.configure(instance(routes=(ROUTE,)), masters=("A",), static_routes=(static,))
+    host.space.ip(*commands)
+    host.wait(lambda: len(host.ip("route", "show", "proto", "18")) == 2)
+
+
+def test_a_route_survives_the_exchange_of_its_only_address(host):
+    host.space.ip("addr del 10.0.0.1/24 dev eth0")
+    host.configure(instance("10.0.0.100/24", routes=(ROUTE,)), masters=("A",))
+    host.configure(instance("10.0.0.101/24", routes=(ROUTE,)))
+    assert host.ip("route", "show", "10.9.0.0/16")
+    assert host.lost() == []
+
+
+def test_a_renamed_link_loses_address_and_route(host):
+    host.configure(instance("10.0.0.100/24", routes=(ROUTE,)), masters=("A",))
+    host.space.ip("link set eth0 down", "link set eth0 name lan", "link set lan up")
+    host.wait(
+        lambda: host.addresses("lan") == ["10.0.0.1/24"] and not host.ip("route", "show", "proto", "18")
+    )
+
+
+def test_what_a_crash_has_left_of_another_configuration_is_removed(host):
+    rule = "from 10.0.0.100 table 100 priority 5"
+    host.configure(instance("10.0.0.100/24", routes=(ROUTE,), rules=(rule,), accept=False), masters=("A",))
+    host.space.run(host.interfaces.close(keep=True))
+    host.new_process()
+    host.configure(instance("10.0.0.101/24"))
+    assert host.ip("route", "show", "proto", "18") == host.ip("rule", "show", "pref", "5") == []
+    assert host.space.output(["nft", "list", "tables"]) == ""
+
+
+def test_an_address_that_is_added_or_moved_is_announced(host):
+    def wait_for_arp(mac):
+        host.wait(lambda: any(f"{mac}0a000065ffff" in frame for frame in list(frames)))
+        frames.clear()
+
+    host.configure(instance("10.0.0.100/24"), masters=("A",))
+    with host.captured() as frames:
+        host.configure(instance("10.0.0.100/24", "10.0.0.101/24"))
+        wait_for_arp("020000000001")
+        host.configure(instance("10.0.0.101/24", virtual_router_id=1, virtual_mac=VirtualMac()))
+        wait_for_arp("00005e000101")
+        host.configure(instance("10.0.0.101/24"))
+        wait_for_arp("020000000001")
+        host.space.ip("link set eth0 address 02:00:00:00:00:07")
+        wait_for_arp("020000000007")
+
+
+def test_a_vmac_follows_its_configuration_and_is_repaired(host):
+    def vmacs():
+        links = filter(None, host.ip("link", "show", "up", "type", "macvlan"))
+        return [(link["ifname"], link["link"], host.addresses(link["ifname"])) for link in links]
+
+    master = instance("10.0.0.100/24", virtual_router_id=1, virtual_mac=VirtualMac(interface="old"))
+    host.configure(master, masters=("A",))
+    host.configure(master := replace(master, virtual_mac=VirtualMac(interface="new")))
+    assert vmacs() == [("new", "eth0", ["10.0.0.100/24"])]
+    host.configure(replace(master, interface="peer0"))
+    for command in ("link set new down", "link del new"):
+        host.space.ip(command)
+        host.wait(lambda: vmacs() == [("new", "peer0", ["10.0.0.100/24"])])
+
+
+def test_an_address_that_the_kernel_refuses_is_a_fault_until_it_would_accept_it(host):
+    host.space.sysctl("net.ipv6.conf.eth0.disable_ipv6", 1)
+    master, other = instance("2001:db8::100/64"), instance("2001:db8::101/64 no_track", name="B")
+    host.configure(master, other, masters=("A", "B"))
+    assert host.interfaces.fault_of(other) == ""
+    for each in (master, other):
+        host.do(host.interfaces.remove_instance_state, each)
+    assert host.interfaces.fault_of(master) == "cannot add 2001:db8::100/64 on eth0: Permission denied"
+    host.space.sysctl("net.ipv6.conf.eth0.disable_ipv6", 0)
+    host.wait(lambda: not host.interfaces.fault_of(master))
+    assert host.addresses() == ["10.0.0.1/24"]

@@ -1,0 +1,46 @@
+"""Settings and verdicts of sessions as JSON values, for the process that continues them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from keepalive_py.checkers.bfd import bfd_verdict
+from keepalive_py.config.blocks.bfd_instance import Authentication, BfdInstance, BfdKey
+from keepalive_py.config.secret import Secret
+from keepalive_py.health.verdict import Failed, Passed, Verdict
+from keepalive_py.net import parse_address
+
+PLAIN_FIELDS: Final = (
+    "name", "min_rx", "min_tx", "idle_tx", "multiplier", "passive", "ttl", "max_hops", "multihop", "weight",
+    "reverse",
+)  # fmt: skip
+
+
+def export_instance(instance: BfdInstance) -> dict[str, Any]:
+    """The result has the passwords: it is for a socket, not for a file."""
+    return {
+        **{name: getattr(instance, name) for name in PLAIN_FIELDS},
+        "neighbor": str(instance.neighbor),
+        "source": None if instance.source is None else str(instance.source),
+        "authentication": instance.authentication,
+        "keys": [(key.id, key.secret.text, key.file) for key in instance.keys if key.secret is not None],
+    }
+
+
+def parse_instance(saved: Mapping[str, Any]) -> BfdInstance:
+    return BfdInstance(
+        **{name: saved[name] for name in PLAIN_FIELDS},
+        neighbor=parse_address(saved["neighbor"]),
+        source=parse_address(saved["source"]) if saved["source"] else None,
+        authentication=Authentication(saved["authentication"]) if saved["authentication"] else None,
+        keys=tuple(BfdKey(number, Secret(text), file) for number, text, file in saved["keys"]),
+    )
+
+
+def export_verdict(verdict: Verdict | None) -> tuple[bool, str] | None:
+    return (isinstance(verdict, Passed), verdict.detail) if isinstance(verdict, Passed | Failed) else None
+
+
+def parse_verdict(saved: tuple[bool, str] | None) -> Verdict | None:
+    return None if saved is None else bfd_verdict(*saved)

@@ -1,0 +1,47 @@
+"""The duty of process 1, which the daemon is in a container: reap the orphans of scripts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from typing import Final
+
+__all__ = ["reap_orphans"]
+
+INTERVAL: Final = 0.5  # s
+OWNER_ROUNDS: Final = 10  # for which an exit status is left to the code that may have started the child
+
+
+async def reap_orphans() -> None:
+    """Run until cancelled. In any other process than the first, return at once."""
+    rounds: dict[int, int] = {}
+    while os.getpid() == 1:
+        await asyncio.sleep(INTERVAL)
+        rounds = _reap(rounds)
+
+
+def _reap(rounds: dict[int, int]) -> dict[int, int]:
+    """`rounds` and the result say how often each ended child was left alone."""
+    with contextlib.suppress(OSError):
+        while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
+            pid = ended.si_pid
+            if _may_be_ours(pid) and rounds.get(pid, 0) < OWNER_ROUNDS:
+                return {each: rounds.get(each, 0) + 1 for each in (pid, *_ended_children())}
+            os.waitpid(pid, os.WNOHANG)
+    return {}
+
+
+def _may_be_ours(pid: int) -> bool:
+    """Tell whether a process leads a group in our session, as each child of `subprocesses` does."""
+    return os.getpgid(pid) == pid and os.getsid(pid) == os.getsid(0)
+
+
+def _ended_children() -> list[int]:
+    """Return all of them: waitid(2) shows only the first until that is reaped."""
+    ended = []
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(ChildProcessError):
+            if os.waitid(os.P_PID, int(name), os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None:
+                ended.append(int(name))
+    return ended

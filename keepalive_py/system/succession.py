@@ -1,0 +1,129 @@
+"""Child processes that go on during an upgrade in place, and hand their state to the new program.
+
+The old program leaves a socket to each open when it executes the new one. The new program can LOOK at the
+state at any time. When it is ready it TAKEs the state, and the child ends without undoing anything. If the
+socket closes before that, no program continues, and the child cleans up. No file is needed.
+
+The two ends run different versions, so the state is stored data: JSON with the version of its format.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import struct
+import threading
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from keepalive_py.system.stored import Format, Json, Unreadable
+
+__all__ = ["LOOK", "TAKE", "Predecessor", "answer", "ask", "find", "next_request", "obstacle"]
+
+STATE: Final = Format("state of an upgrade", 1)
+LOOK, TAKE = b"?", b"!"
+VARIABLE: Final = "KEEPALIVE_PY_PREDECESSOR_{}"
+HEADER: Final = struct.Struct("!II")  # bytes of JSON, number of sockets
+MAX_SOCKETS: Final = 250  # of one message; SCM_MAX_FD is 253 (unix(7))
+TIMEOUT: Final = 5.0  # s
+
+
+class Predecessor(NamedTuple):
+    """A child of this process, and the socket to it."""
+
+    pid: int
+    end: socket.socket
+
+    def leave(self, name: str) -> None:
+        """Leave it to the program that this process executes next."""
+        self.end.set_inheritable(True)
+        os.environ[VARIABLE.format(name)] = f"{os.getpid()} {self.pid} {self.end.detach()}"
+
+    def dismiss(self, *, cleans_up: bool) -> None:
+        """End it, and reap it in the background."""
+        with contextlib.suppress(ChildProcessError):
+            if os.waitpid(self.pid, os.WNOHANG)[0] == 0:  # so the pid is still its own
+                if not cleans_up:
+                    os.kill(self.pid, signal.SIGKILL)
+                threading.Thread(target=self._reap, name="predecessor", daemon=True).start()
+        self.end.close()
+
+    def _reap(self) -> None:
+        with contextlib.suppress(ChildProcessError):
+            os.waitpid(self.pid, 0)
+
+
+def obstacle() -> str:
+    """Return why the program on the disk could not continue the work of a child, or ""."""
+    if os.path.exists(__file__):
+        return ""
+    return "the installed version cannot continue VRRP and BFD without a gap: restart the daemon instead"
+
+
+def find(name: str) -> Predecessor | None:
+    """Return what the previous program has left under this name. The second call returns None."""
+    try:
+        parent, pid, descriptor = map(int, os.environ.pop(VARIABLE.format(name), "").split())
+        if parent != os.getpid():
+            return None
+        os.set_inheritable(descriptor, False)
+        return Predecessor(pid, socket.socket(fileno=descriptor))
+    except (ValueError, OSError):
+        return None
+
+
+def ask(
+    end: socket.socket, request: bytes, timeout: float | None = TIMEOUT
+) -> tuple[Json, list[socket.socket]]:
+    """Return the state of the other end, and its sockets. Blocks. Raises OSError."""
+    end.settimeout(timeout)
+    end.sendall(request)
+    length, count = HEADER.unpack(_read(end, HEADER.size))
+    content = _read(end, length)
+    sockets: list[socket.socket] = []
+    while len(sockets) < count:
+        descriptors = socket.recv_fds(end, 1, MAX_SOCKETS)[1]
+        if not descriptors:
+            raise ConnectionError("its sockets did not arrive")
+        sockets += (socket.socket(fileno=descriptor) for descriptor in descriptors)
+    for each in sockets:
+        each.set_inheritable(False)
+        each.setblocking(False)
+    try:
+        return STATE.decode(content, dict), sockets
+    except Unreadable as error:
+        raise ConnectionError(f"its state is {error}") from None
+
+
+def _read(end: socket.socket, length: int) -> bytes:
+    content = b""
+    while len(content) < length:
+        if not (part := end.recv(length - len(content))):
+            raise ConnectionError("it has ended")
+        content += part
+    return content
+
+
+async def next_request(end: socket.socket) -> bytes:
+    """Return LOOK or TAKE, or b"" if the other end has closed."""
+    end.setblocking(False)
+    try:
+        return await asyncio.get_running_loop().sock_recv(end, 1)
+    except OSError:
+        return b""
+
+
+def answer(end: socket.socket, state: Json, sockets: Sequence[socket.socket] = ()) -> bool:
+    """Answer a request, and return whether that worked. Blocks while the other end reads."""
+    content = STATE.encode(state).encode()
+    try:
+        end.settimeout(TIMEOUT)
+        end.sendall(HEADER.pack(len(content), len(sockets)) + content)
+        for start in range(0, len(sockets), MAX_SOCKETS):
+            socket.send_fds(end, [b"."], [each.fileno() for each in sockets[start : start + MAX_SOCKETS]])
+    except OSError:
+        return False
+    return True

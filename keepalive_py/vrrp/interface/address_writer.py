@@ -1,0 +1,133 @@
+"""The part of the writer for addresses and their gratuitous ARP."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Collection, Mapping
+from ipaddress import ip_address
+from typing import Final
+
+from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressOptions, LinkEntry
+from keepalive_py.kernel.interface_table import Place
+from keepalive_py.net import Address
+from keepalive_py.system import log
+from keepalive_py.vrrp.interface.kernel import Addresses, Kernel
+from keepalive_py.vrrp.interface.wanted import NOTHING, STATIC, VRRP_MARK, Layout
+
+ABSENT: Final = (errno.EADDRNOTAVAIL, errno.ENODEV)
+TRANSIENT: Final = (errno.ENODEV, errno.ENOBUFS, errno.EINTR)  # these say nothing about the address
+
+
+def is_up(link: LinkEntry | None) -> bool:
+    return link is not None and link.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
+
+
+class AddressWriter:
+    """`held` has the addresses that are ours, with their options (None: unknown). `refused` has the errno of
+    those that cannot be added, `stuck` those that cannot be removed. `requests`: rounds of gratuitous ARP by
+    instance."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        self.held: dict[Place, AddressOptions | None] = {}
+        self.refused: dict[Place, int] = {}
+        self.stuck: set[Place] = set()
+        self.requests: dict[str, int] = {}
+        self._kernel = kernel
+        self._announced: dict[Place, bytes] = {}  # with the MAC address that the neighbours were told
+
+    def take_missing(self) -> list[Place]:
+        """Forget the addresses that the kernel does not have any more, and return them."""
+        missing = sorted(self.held.keys() - self._kernel.table.places.keys())
+        for place in missing:
+            del self.held[place]
+        return missing
+
+    def is_ours(self, place: Place, layout: Layout, claimed: Collection[Place]) -> bool:
+        """Tell whether we may remove an address that the host has."""
+        entry = self._kernel.table.places[place]
+        is_marked = entry.proto == VRRP_MARK.proto or not self._kernel.has_marks
+        return place in self.held or (is_marked and place in claimed) or layout.is_virtual(place, entry)
+
+    async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[Place]) -> bool:
+        """Remove what is ours and not wanted, or not in this form. Return whether there was something."""
+        table, held = self._kernel.table, self.held
+        entries = []
+        for place, entry in table.places.items():
+            goal, options = wanted.get(place), held.get(place)
+            if goal is not None and options == goal.options:
+                continue
+            if not self.is_ours(place, layout, claimed):
+                continue
+            if goal is not None and options is None:
+                held[place] = goal.options
+                continue
+            entries.append(entry)
+            if place not in held and place not in self.stuck:
+                name = table.names.get(entry.ifindex)
+                log.info(f"Removing {entry.address}/{entry.length} on {name}: no master has it")
+        if not entries:
+            self.stuck = set()
+            return False
+        # The kernel deletes the secondary addresses of a subnet with its first one.
+        errors = await self._kernel.remove_addresses(entries[::-1])
+        stuck = {place for place, number in errors.items() if number not in ABSENT}
+        for place in stuck - self.stuck:
+            log.warning(f"Cannot remove {ip_address(place[1])}: {os.strerror(errors[place])}; retrying")
+        self.stuck = stuck
+        await self._kernel.refresh()
+        self.take_missing()
+        return True
+
+    async def add(self, wanted: Addresses) -> None:
+        present = self._kernel.table.places
+        missing = {place: goal for place, goal in wanted.items() if place not in present}
+        errors = await self._kernel.add_addresses(missing) if missing else {}
+        for place, goal in missing.items():
+            number = errors.get(place)
+            if number is None:
+                self.held[place] = goal.options
+                self._announced.pop(place, None)
+            elif number != self.refused.get(place):
+                log.warning(f"Cannot add {goal}: {os.strerror(number)}; retrying")
+        self.refused = {
+            place: number for place, number in self.refused.items() if place not in wanted
+        } | errors
+
+    async def retry_refused(self, wanted: Addresses, configured: Addresses) -> None:
+        """Find out whether an instance in fault could have its addresses now. To become master for a try
+        would take them from a healthy node."""
+        present = self._kernel.table.places
+        idle = self.refused.keys() - wanted.keys()
+        tried = {
+            place: configured[place] for place in sorted(idle) if place in configured and place not in present
+        }
+        errors = await self._kernel.try_addresses(tried) if tried else {}
+        self.refused = {place: number for place, number in self.refused.items() if place in wanted} | errors
+
+    def fault_of(self, addresses: Addresses) -> str:
+        for place, goal in addresses.items() if self.refused else ():
+            number = self.refused.get(place)
+            if number is not None and number not in (*TRANSIENT, errno.EEXIST) and goal.value.is_tracked:
+                return f"cannot add {goal}: {os.strerror(number)}"
+        return ""
+
+    def announce(self, layout: Layout, owners: Collection[str], repeats: Mapping[str, int]) -> None:
+        """Send gratuitous ARP as requested, and for each address that is new, or whose link came up or has
+        another MAC address."""
+        table = self._kernel.table
+        macs = {link.ifindex: link.hardware_address for link in table.links.values() if is_up(link)}
+        announced: dict[Place, bytes] = {}
+        for owner in (STATIC, *owners):
+            requested = self.requests.pop(owner, 0)
+            due: dict[str, list[Address]] = {}
+            for place, goal in layout.holdings.get(owner, NOTHING).addresses.items():
+                mac = macs.get(place[0])
+                if mac is not None and (place in self.held or place in table.places):
+                    announced[place] = mac
+                    if requested or self._announced.get(place) != mac:
+                        due.setdefault(goal.interface, []).append(goal.value.address)
+            for interface, addresses in due.items():
+                rounds = requested or repeats.get(owner, 1)
+                self._kernel.send_gratuitous(owner, interface, addresses * rounds)
+        self._announced = announced

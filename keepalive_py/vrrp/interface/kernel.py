@@ -1,0 +1,59 @@
+"""What the writer needs of a host. `linux` implements it, and the tests have a model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol
+
+from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
+from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place
+from keepalive_py.net import Address
+from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.routing import Route
+from keepalive_py.vrrp.interface.virtual_links import LinkChanges
+from keepalive_py.vrrp.interface.wanted import Claims, Filters, WantedAddress
+
+Addresses = Mapping[Place, WantedAddress]
+
+
+class Kernel(Protocol):
+    """Changes return the errno of each item that failed. Anything can happen while one is awaited."""
+
+    table: InterfaceTable
+    has_marks: bool  # the kernel stores which program has set an address
+    obstacle: str  # why this process can change nothing, or ""
+
+    def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
+        """Read the table, follow it, and return the claims that the previous process has saved."""
+
+    def configure(self, settings: InterfaceSettings) -> None: ...
+
+    async def refresh(self) -> None:
+        """Bring the table up to date."""
+
+    async def save(self, claims: Claims) -> None: ...
+
+    async def change_links(self, changes: LinkChanges) -> dict[str, int]: ...
+
+    async def write_filters(self, table: str, filters: Filters) -> None: ...
+
+    async def prepare(self, addresses: Addresses) -> None:
+        """Get ready to add these addresses fast."""
+
+    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]: ...
+
+    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+        """Add each address, and remove it in the same request."""
+
+    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]: ...
+
+    async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
+        """EEXIST says that the kernel has the route: only it knows which routes are equal."""
+
+    async def remove_routes(self, routes: Sequence[Route]) -> dict[Route, int]: ...
+
+    def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None: ...
+
+    def cancel_gratuitous(self, owner: str) -> None: ...
+
+    def close(self) -> None: ...

@@ -1,0 +1,259 @@
+"""The `Kernel` of this host. Addresses go through our own codec in the event loop, a few in each turn. All
+that blocks runs in one thread."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import IPv4Address
+from itertools import islice
+from typing import Any, Final
+
+from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST
+from keepalive_py.kernel.codecs.rtnetlink import AddressChange, AddressEntry, AddressOptions, encode_change
+from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place, place_of
+from keepalive_py.kernel.links import Rtnetlink, execute_messages, iproute
+from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
+from keepalive_py.net import Address, Family
+from keepalive_py.system import log
+from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.firewall import Firewall
+from keepalive_py.vrrp.interface.gratuitous import GratuitousSender
+from keepalive_py.vrrp.interface.host_record import HostRecord
+from keepalive_py.vrrp.interface.kernel import Addresses
+from keepalive_py.vrrp.interface.routing import RULE, Route
+from keepalive_py.vrrp.interface.virtual_links import LinkChanges
+from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters, WantedAddress
+
+BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
+MAX_DELAY: Final = 0.1  # s by which changes of links may be noticed later while many addresses are added
+ROUTE_GROUPS: Final = 0x40 | 0x80 | 0x400 | 1 << 18  # IPv4 routes and rules, IPv6 routes, IPv6 rules
+RTM_NEWROUTE, RTM_DELROUTE, RTM_DELRULE = 24, 25, 33
+PROTOCOL_OFFSET: Final = 5  # of rtm_protocol in struct rtmsg
+PREPEND: Final = (RTM_NEWROUTE, NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE)  # pyroute2 has no name for it
+TABLES: Final = {"default": 253, "main": 254, "local": 255}  # known without the files of iproute2
+IPVLAN_FLAGS: Final = {"bridge": 0, "private": 1, "vepa": 2}  # linux/if_link.h
+# The removal of an address from no link. The kernel checks the permission first.
+NO_CHANGE: Final = encode_change(AddressChange(IPv4Address(0), 0), sequence=0)
+
+
+class LinuxKernel:
+    """See `Kernel`. `state_directory` has the record for a start after a crash ("": none)."""
+
+    def __init__(self, state_directory: str = "") -> None:
+        self.table = InterfaceTable(lambda changes: None)
+        self.record = HostRecord(state_directory)
+        self.gratuitous = GratuitousSender(self.table)
+        self._thread = Rtnetlink()
+        self._firewall = Firewall()
+        self._channel = NetlinkSocket(NETLINK_ROUTE)
+        self._routes: NetlinkSocket | None = None
+        self._protocols: set[object] = set()  # of our routes
+        self._on_route_deleted: Callable[[], None] = lambda: None
+        self._additions: dict[Place, tuple[AddressOptions, bytes]] = {}
+        self.has_marks = self._thread.marks
+        is_refused = self._execute([NO_CHANGE]).get(0) == errno.EPERM
+        self.obstacle = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
+
+    def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
+        self.table.on_change, self._on_route_deleted = on_change, on_route_deleted
+        self.table.open()
+        return self.record.load(self.table)
+
+    def configure(self, settings: InterfaceSettings) -> None:
+        self.gratuitous.intervals = {
+            Family.INET: dict(settings.garp_intervals),
+            Family.INET6: dict(settings.na_intervals),
+        }
+        routes = (
+            *settings.static_routes,
+            *(route for each in settings.instances for route in each.virtual_routes),
+        )
+        self._protocols = {dict(route.attributes).get("proto") for route in routes}
+        if self._routes is None and has_routes(settings):
+            self._routes = NetlinkSocket(NETLINK_ROUTE, groups=ROUTE_GROUPS)
+            asyncio.get_running_loop().add_reader(self._routes, self._read_routes, self._routes)
+
+    def close(self) -> None:
+        if self._routes is not None:
+            asyncio.get_running_loop().remove_reader(self._routes)
+            self._routes.close()
+            self._routes = None
+        for part in (self.gratuitous, self.table, self._channel, self._firewall, self._thread):
+            part.close()
+
+    async def refresh(self) -> None:
+        while not self.table.read_changes():  # noqa: ASYNC110 (it gives adverts a turn)
+            await asyncio.sleep(0)
+
+    async def save(self, claims: Claims) -> None:
+        await self._thread.run(self.record.claim, claims)
+
+    async def write_filters(self, table: str, filters: Filters) -> None:
+        await self._thread.run(self._firewall.write, table, filters)
+
+    def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
+        self.gratuitous.send(owner, interface, addresses)
+
+    def cancel_gratuitous(self, owner: str) -> None:
+        self.gratuitous.cancel(owner)
+
+    # ------------------------------------------------------------ addresses
+
+    async def prepare(self, addresses: Addresses) -> None:
+        self._additions = {place: known for place, known in self._additions.items() if place in addresses}
+        for number, (place, wanted) in enumerate(addresses.items(), 1):
+            self._addition(place, wanted)
+            if number % BATCH == 0:
+                await asyncio.sleep(0)
+
+    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
+        def on_result(place: Place, number: int) -> None:
+            if number == 0 and len(place[1]) > 4:  # the notification of an IPv6 address comes later
+                self.table.put_address(_entry(place, addresses[place]))
+
+        if len(addresses) > BATCH:
+            self.table.delay_reading(MAX_DELAY)
+        steps = ((place, self._addition(place, wanted)) for place, wanted in addresses.items())
+        return await self._send(steps, on_result)
+
+    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+        errors = {}
+        for place, wanted in addresses.items():
+            if number := self._execute([self._addition(place, wanted), _removal(_entry(place, wanted))]).get(
+                0
+            ):
+                errors[place] = number
+            await asyncio.sleep(0)
+        return errors
+
+    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]:
+        def on_result(place: Place, number: int) -> None:
+            if number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
+                self.table.drop_address(place)
+
+        return await self._send(((place_of(entry), _removal(entry)) for entry in entries), on_result)
+
+    def _addition(self, place: Place, wanted: WantedAddress) -> bytes:
+        known = self._additions.get(place)
+        if known is None or known[0] != wanted.options:
+            change = AddressChange(wanted.value.address, place[0], VRRP_MARK, wanted.options)
+            known = self._additions[place] = wanted.options, encode_change(change, sequence=0)
+        return known[1]
+
+    async def _send(
+        self, steps: Iterator[tuple[Place, bytes]], on_result: Callable[[Place, int], None]
+    ) -> dict[Place, int]:
+        errors: dict[Place, int] = {}
+        while batch := list(islice(steps, BATCH)):
+            failed = self._execute([message for _, message in batch])
+            errors.update((batch[position][0], number) for position, number in failed.items())
+            for position, (place, _) in enumerate(batch):
+                on_result(place, failed.get(position, 0))
+            if len(batch) == BATCH:
+                await asyncio.sleep(0)
+        return errors
+
+    def _execute(self, messages: Sequence[bytes]) -> dict[int, int]:
+        try:
+            return execute_messages(self._channel, messages)
+        except (KeepaliveError, OSError) as error:
+            log.warn_ratelimited(f"Cannot change addresses: {error}")
+            return dict.fromkeys(range(len(messages)), errno.ENOBUFS)
+
+    # ------------------------------------------------------------ routes and rules
+
+    async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
+        return await self._thread.run(_change_routes, "add", routes)
+
+    async def remove_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
+        return await self._thread.run(_change_routes, "del", routes)
+
+    def _read_routes(self, channel: NetlinkSocket) -> None:
+        """Report deletions that may concern us, and lost notifications."""
+        for message in channel.notifications():
+            if (
+                message is None
+                or message.type == RTM_DELRULE
+                or (message.type == RTM_DELROUTE and message.payload[PROTOCOL_OFFSET] in self._protocols)
+            ):
+                self._on_route_deleted()
+
+    # ------------------------------------------------------------ links
+
+    async def change_links(self, changes: LinkChanges) -> dict[str, int]:
+        if not any(changes) and not self.record.originals:
+            return {}
+        return await self._thread.run(self._change_links, changes)
+
+    def _change_links(self, changes: LinkChanges) -> dict[str, int]:
+        results = {entry.name: _change_link("del", index=entry.ifindex) for entry in changes.deleted}
+        for link, base in changes.created:
+            options: dict[str, Any] = {"macvlan_mode": link.mode, "address": link.hardware_address}
+            if not link.hardware_address:
+                options = {"ipvlan_mode": 0, "ipvlan_flags": IPVLAN_FLAGS[link.mode]}
+            results[link.name] = _change_link(
+                "add", ifname=link.name, link=base, group=link.group, kind=link.kind, **options
+            )
+        self.record.apply_sysctls(changes.sysctls)
+        for name, vrf in changes.set_up:
+            options = {} if vrf is None else {"master": vrf}
+            results[name] = results.get(name) or _change_link("set", ifname=name, state="up", **options)
+        return {name: number for name, number in results.items() if number}
+
+
+def has_routes(settings: InterfaceSettings) -> bool:
+    virtual = any(each.virtual_routes or each.virtual_rules for each in settings.instances)
+    return bool(virtual or settings.static_routes or settings.static_rules)
+
+
+def _entry(place: Place, wanted: WantedAddress) -> AddressEntry:
+    return AddressEntry(wanted.value.address, place[2], place[0], VRRP_MARK.proto, wanted.value.peer)
+
+
+def _removal(entry: AddressEntry) -> bytes:
+    options = AddressOptions(length=entry.length, peer=entry.peer)
+    return encode_change(AddressChange(entry.address, entry.ifindex, None, options), sequence=0)
+
+
+def _change_link(command: str, **options: Any) -> int:
+    try:
+        with iproute("change a link") as channel:
+            channel.link(command, **options)
+    except KernelError as error:
+        return 0 if command == "del" and error.errno == errno.ENODEV else error.errno
+    return 0
+
+
+def _change_routes(command: str, routes: Sequence[Route]) -> dict[Route, int]:
+    errors: dict[Route, int] = {}
+    for route in routes:
+        try:
+            arguments = _with_table_number(json.loads(route.arguments))
+            with iproute("change a route") as channel:
+                if route.command == RULE:
+                    channel.rule(command, **arguments)
+                else:
+                    addition = PREPEND if route.command == "prepend" else route.command
+                    channel.route(addition if command == "add" else command, **arguments)
+        except KernelError as error:
+            errors[route] = error.errno
+        except KeyError:  # there is no table of that name
+            errors[route] = errno.ENODEV
+        except (ValueError, struct.error):  # pyroute2 cannot encode it; the other routes must not wait for it
+            errors[route] = errno.EINVAL
+    return errors
+
+
+def _with_table_number(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Replace the name of a table. Raises KeyError for an unknown one, which pyroute2 takes for `main`."""
+    from pyroute2.netlink.rt_files import RtTablesFile
+
+    name = arguments.get("table")
+    if isinstance(name, str):
+        arguments["table"] = TABLES.get(name) or RtTablesFile().get_rt_id(name)
+    return arguments

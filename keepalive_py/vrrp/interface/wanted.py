@@ -1,0 +1,180 @@
+"""What the host should have: a function of the configuration, the links and the masters. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
+from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL, AddressEntry, AddressOptions, Mark
+from keepalive_py.kernel.interface_table import Place
+from keepalive_py.net import Address
+from keepalive_py.vrrp.interface.routing import Item, Route, route_of
+from keepalive_py.vrrp.interface.virtual_links import LinkPlan
+
+STATIC: Final = ""  # the owner of static addresses, routes and rules
+LINKS: Final = "\0links"  # the owner of the addresses that VMACs have in every state
+VRRP_MARK: Final = Mark(18)  # that of keepalived, so that each finds what the other has left
+FLAGS: Final = {"nodad": 0x02, "home": 0x10, "mngtmpaddr": 0x100, "noprefixroute": 0x200, "autojoin": 0x400}
+
+
+class WantedAddress(NamedTuple):
+    owner: str
+    interface: str
+    value: VirtualAddress
+    options: AddressOptions
+
+    def __str__(self) -> str:
+        return f"{self.value.address}/{self.value.prefix_length} on {self.interface}"
+
+
+class Holding(NamedTuple):
+    """Addresses, routes and rules, in the order in which they are added."""
+
+    addresses: dict[Place, WantedAddress]
+    routes: dict[Route, Item]
+
+
+NOTHING: Final = Holding({}, {})
+
+
+class Filters(NamedTuple):
+    """`dropped`: the addresses of `no_accept`. `vmacs`: pairs of indexes; IGMP leaves by the second."""
+
+    dropped: frozenset[Place] = frozenset()
+    vmacs: frozenset[tuple[int, int]] = frozenset()
+
+
+class Claims(NamedTuple):
+    """What may be ours on the host. It says what we may remove, and never what is there."""
+
+    links: frozenset[str] = frozenset()
+    addresses: frozenset[Place] = frozenset()
+    routes: frozenset[Route] = frozenset()
+    tables: frozenset[str] = frozenset()  # of nftables
+
+    def join(self, other: Claims) -> Claims:
+        return Claims(
+            self.links | other.links, self.addresses | other.addresses, self.routes | other.routes,
+            self.tables | other.tables,
+        )  # fmt: skip
+
+    def export(self) -> dict[str, Any]:
+        return {
+            "links": sorted(self.links),
+            "addresses": export_places(self.addresses),
+            "routes": sorted(self.routes),
+            "tables": sorted(self.tables),
+        }
+
+
+def export_places(places: Iterable[Place]) -> list[tuple[int, str, int]]:
+    return sorted((index, packed.hex(), length) for index, packed, length in places)
+
+
+def parse_places(saved: Iterable[Any]) -> frozenset[Place]:
+    return frozenset((int(index), bytes.fromhex(text), int(length)) for index, text, length in saved)
+
+
+def parse_claims(saved: Mapping[str, Any]) -> Claims:
+    """Read the result of `Claims.export`. Raises TypeError, ValueError."""
+    return Claims(
+        frozenset(map(str, saved.get("links", ()))),
+        parse_places(saved.get("addresses", ())),
+        frozenset(Route(str(command), str(arguments)) for command, arguments in saved.get("routes", ())),
+        frozenset(map(str, saved.get("tables", ()))),
+    )
+
+
+class Layout:
+    """The configuration on the present links. `holdings` has what each owner needs: an instance while it is
+    master, STATIC and LINKS always. `missing` has the names of links that do not exist.
+
+    `link_locals` has the IPv6 source of each base of a VMAC."""
+
+    def __init__(
+        self, plan: LinkPlan, indexes: Mapping[str, int], link_locals: Mapping[str, Address | None]
+    ) -> None:
+        settings = self.settings = plan.settings
+        self.holdings: dict[str, Holding] = {}
+        self.missing: set[str] = set()
+        self._indexes = indexes
+        own = [
+            (name, VirtualAddress(address=address, prefix_length=length))
+            for each in settings.instances
+            for name, address, length in plan.own_addresses(each, link_locals.get(each.interface))
+        ]
+        self._add(LINKS, own, ())
+        static = ((each.interface or settings.default_interface, each) for each in settings.static_addresses)
+        self._add(STATIC, static, (*settings.static_routes, *settings.static_rules))
+        for each in settings.instances:
+            values = (*each.virtual_addresses, *each.excluded_addresses)
+            addresses = ((plan.interface_of(each, value), value) for value in values)
+            self._add(each.name, addresses, (*each.virtual_routes, *each.virtual_rules))
+        self.everything = self.wanted(self.holdings)
+        sources = {each.source.packed for each in settings.instances if each.source is not None}
+        self._virtual = {
+            place[:2]
+            for place, wanted in self.everything.addresses.items()
+            if wanted.owner not in (STATIC, LINKS) and place[1] not in sources
+        }
+        self._refusing = [each.name for each in settings.instances if not each.accept]
+        self._vmacs = frozenset(plan.vmac_indexes(indexes).items() if settings.handles_igmp else ())
+        self.claims = Claims(
+            frozenset(plan.by_name),
+            frozenset(self.everything.addresses),
+            frozenset(self.everything.routes),
+            frozenset([settings.nftables_table] if self._refusing or self._vmacs else ()),
+        )
+
+    def _add(self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]) -> None:
+        holding = self.holdings[owner] = Holding({}, {})
+        for name, value in values:
+            if name in self._indexes:
+                place = self._indexes[name], value.address.packed, value.prefix_length
+                holding.addresses[place] = WantedAddress(owner, name, value, _options(value))
+            else:
+                self.missing.add(name)
+        for item in items:
+            try:
+                holding.routes[route_of(item, self._indexes)] = item
+            except KeyError as error:
+                self.missing.add(error.args[0])
+
+    def wanted(self, masters: Collection[str]) -> Holding:
+        """Return all that the host needs with these masters. Of two owners, the first says how."""
+        parts = [part for name, part in self.holdings.items() if name in masters or name in (STATIC, LINKS)]
+        total = Holding({}, {})
+        for part in (*parts, *reversed(parts)):  # the order of the keys, then the values
+            total.addresses.update(part.addresses)
+            total.routes.update(part.routes)
+        return total
+
+    def filters(self, masters: Collection[str]) -> Filters:
+        refusing = (self.holdings[name] for name in self._refusing if name in masters)
+        return Filters(frozenset(place for part in refusing for place in part.addresses), self._vmacs)
+
+    def is_virtual(self, place: Place, entry: AddressEntry) -> bool:
+        """Tell whether only a master may have this address, whichever program has set it.
+
+        An address is not if it is the source of adverts, if another feature of this daemon has set it, or if
+        it gives the host an IPv4 subnet that the configuration does not name."""
+        if place[:2] not in self._virtual or entry.proto in (VIRTUAL.proto, LOCAL.proto):
+            return False
+        has_own_subnet = entry.address.version == 4 and entry.length < 32 and entry.proto != VRRP_MARK.proto
+        return place in self.everything.addresses or not has_own_subnet
+
+
+def _options(value: VirtualAddress) -> AddressOptions:
+    flags = sum(FLAGS[name] for name in value.flags)
+    if value.address.version == 6 and not value.detects_duplicates:
+        flags |= FLAGS["nodad"]
+    return AddressOptions(
+        length=value.prefix_length,
+        flags=flags,
+        scope=value.scope,
+        label=value.label,
+        peer=value.peer,
+        broadcast=value.broadcast,
+        preferred_lifetime=value.preferred_lifetime,
+    )

@@ -1,0 +1,201 @@
+"""The one writer: compares what is wanted with the kernel, and changes the difference.
+
+Start, transition, reload, repair and stop all take this path. A pass works on a copy of what was wanted at
+one moment. Whatever happens while it waits for the kernel causes another pass.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.kernel.interface_table import Changes
+from keepalive_py.net import Address, Family
+from keepalive_py.system import log
+from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, InterfaceSettings
+from keepalive_py.vrrp.interface.address_writer import AddressWriter, is_up
+from keepalive_py.vrrp.interface.kernel import Kernel
+from keepalive_py.vrrp.interface.route_writer import RouteWriter
+from keepalive_py.vrrp.interface.routing import Item, describe
+from keepalive_py.vrrp.interface.virtual_links import LinkPlan
+from keepalive_py.vrrp.interface.wanted import STATIC, VRRP_MARK, Claims, Filters, Layout
+
+
+class Writer:
+    """`settings` and `masters` say what is wanted. `faults`: why an instance cannot be master, by name."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        on_event: Callable[[InterfaceEvent], None],
+        source_address: Callable[[str, Family], Address | None],
+    ) -> None:
+        self.kernel = kernel
+        self.settings = InterfaceSettings()
+        self.masters: dict[str, VrrpInstance] = {}
+        self.faults: dict[str, str] = {}
+        self.claims = Claims()
+        self.plan = LinkPlan(self.settings, {}, ())
+        self.layout = Layout(self.plan, {}, {})
+        self.addresses = AddressWriter(kernel)
+        self.routes = RouteWriter(kernel)
+        self._on_event = on_event
+        self._source_address = source_address
+        self._laid_out_for: object = None
+        self._encoded: Layout | None = None
+        self._checks_links = True
+        self._link_errors: dict[str, int] = {}
+        self._filters = Filters()
+        self._checks_filters = True
+
+    def inherit(self, claims: Claims) -> None:
+        """Take over what a previous process may have left."""
+        self.claims = self.claims.join(claims)
+        self.routes.sweep(claims.routes)
+
+    def configure(self, settings: InterfaceSettings) -> None:
+        self.settings = settings
+        self.plan = LinkPlan(settings, self.kernel.table.links, self.claims.links)
+        self._checks_links = self._checks_filters = True
+        self.routes.doubt()
+
+    def on_change(self, changes: Changes) -> None:
+        if changes.has_link_events:
+            self._checks_links = self._checks_filters = True
+        if changes.has_link_events or changes.deleted:
+            self.routes.doubt()
+
+    @property
+    def has_failures(self) -> bool:
+        return bool(self._link_errors or self.addresses.refused or self.addresses.stuck or self.routes.failed)
+
+    async def reconcile(self, *, retries: bool) -> None:
+        """Make one pass. With `retries`, also try the steps that have failed and cause events themselves."""
+        settings = self.settings
+        await self.kernel.refresh()
+        self._report_lost_addresses()
+        if self._checks_links or (retries and self._link_errors):
+            await self._write_links()
+        layout = await self._lay_out()
+        if settings is not self.settings:
+            return
+        masters = dict(self.masters)
+        wanted, filters = layout.wanted(masters), layout.filters(masters)
+
+        def is_outdated() -> bool:
+            return settings is not self.settings or masters.keys() != self.masters.keys()
+
+        # An address of `no_accept` is filtered for as long as it exists.
+        await self._write_filters(layout, filters._replace(dropped=filters.dropped | self._filters.dropped))
+        await self.routes.remove(wanted.routes)
+        if await self.addresses.remove(wanted.addresses, layout, self.claims.addresses):
+            self.routes.doubt()
+        await self.addresses.add(wanted.addresses)
+        if settings is not self.settings:
+            return
+        owners = [name for name in masters if name in self.masters]
+        self.addresses.announce(layout, owners, dict(settings.garp_repeats))
+        await self._write_filters(layout, filters)
+        for route in await self.routes.add(wanted.routes, is_outdated):
+            for owner, holding in layout.holdings.items():
+                if route in holding.routes:
+                    self._report_lost(owner, holding.routes[route], describe(holding.routes[route]))
+        if retries or self._encoded is not layout:
+            await self.addresses.retry_refused(wanted.addresses, layout.everything.addresses)
+        await self._finish(layout)
+
+    async def _finish(self, layout: Layout) -> None:
+        """Give up the claims on what is gone, and find the faults."""
+        if self._encoded is not layout:
+            self._encoded = layout
+            await self.kernel.prepare(layout.everything.addresses)
+        if self.claims != layout.claims:
+            addresses = self.claims.addresses & layout.claims.addresses | self.addresses.stuck
+            links = layout.claims.links.union(self._link_errors)
+            routes = layout.claims.routes.union(self.routes.possible)
+            await self._save(Claims(links, addresses, routes, layout.claims.tables))
+        if layout.settings is self.settings:
+            self.faults = self._find_faults(layout)
+
+    async def _save(self, claims: Claims) -> None:
+        if claims != self.claims:
+            self.claims = claims
+            await self.kernel.save(claims)
+
+    async def _write_links(self) -> None:
+        self._checks_links = False
+        links = self.kernel.table.links
+        self.plan = LinkPlan(self.settings, links, self.claims.links)
+        changes = self.plan.changes(links)
+        await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
+        errors = await self.kernel.change_links(changes)
+        for name, number in errors.items() - self._link_errors.items():
+            log.warning(f"Cannot set up the interface {name}: {os.strerror(number)}; retrying")
+        self._link_errors = errors
+        await self.kernel.refresh()
+        self.addresses.take_missing()
+
+    async def _lay_out(self) -> Layout:
+        """Return the layout for the present links, after it was claimed."""
+        table, plan = self.kernel.table, self.plan
+        indexes = {name: link.ifindex for name, link in table.links.items()}
+        bases = {link.base for link in plan.by_name.values() if link.family is Family.INET6}
+        link_locals = {base: self._source_address(base, Family.INET6) for base in bases}
+        inputs = plan.by_place, indexes, link_locals
+        if plan.settings is self.layout.settings and inputs == self._laid_out_for:
+            return self.layout
+        layout = Layout(plan, indexes, link_locals)
+        for name in layout.missing - self.layout.missing:
+            log.warning(f"There is no interface {name}: its addresses and routes are set when it appears")
+        self.routes.sweep(layout.claims.routes - self.claims.routes)
+        self.layout, self._laid_out_for = layout, inputs
+        present = layout.claims.addresses & table.places.keys()
+        foreign = {place for place in present if table.places[place].proto != VRRP_MARK.proto}
+        foreign = {place for place in foreign if not layout.is_virtual(place, table.places[place])}
+        await self._save(
+            self.claims.join(layout.claims._replace(addresses=layout.claims.addresses - foreign))
+        )
+        return layout
+
+    async def _write_filters(self, layout: Layout, filters: Filters) -> None:
+        if self._checks_filters or filters != self._filters or self.claims.tables != layout.claims.tables:
+            self._checks_filters, self._filters = False, filters
+            for table in self.claims.tables:
+                await self.kernel.write_filters(
+                    table, filters if table in layout.claims.tables else Filters()
+                )
+
+    def _find_faults(self, layout: Layout) -> dict[str, str]:
+        if not (self.kernel.obstacle or self.addresses.refused or self._link_errors):
+            return {}
+        faults = {
+            name: self.kernel.obstacle or self.addresses.fault_of(holding.addresses)
+            for name, holding in layout.holdings.items()
+            if holding.addresses or holding.routes
+        }
+        for (name, _), link in self.plan.by_place.items():
+            if number := self._link_errors.get(link.name):
+                faults[name] = f"cannot set up the interface {link.name}: {os.strerror(number)}"
+        return {name: text for name, text in faults.items() if text}
+
+    def _report_lost_addresses(self) -> None:
+        """Report what another program has deleted. A link that is down explains a loss by itself."""
+        table = self.kernel.table
+        for place in self.addresses.take_missing():
+            if is_up(table.links.get(table.names.get(place[0], ""))):
+                for owner, holding in self.layout.holdings.items():
+                    if (goal := holding.addresses.get(place)) is not None:
+                        self._report_lost(owner, goal.value, f"IP {goal.value.address}", goal.interface)
+
+    def _report_lost(self, owner: str, value: VirtualAddress | Item, what: str, interface: str = "") -> None:
+        if self.layout.settings is not self.settings:
+            return
+        names: tuple[str, ...] = (owner,) if value.is_tracked else ()
+        if owner == STATIC:
+            names = dict(self.settings.track_groups).get(value.track_group, ())
+        for name in names:
+            if name in self.masters:
+                log.info(f"Netlink reflector reports {what} removed{interface and f' from {interface}'}")
+                self._on_event(InstanceStateLost(name, what))

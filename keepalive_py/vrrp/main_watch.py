@@ -1,0 +1,111 @@
+"""The VRRP process notices when the main process is silent, and then runs the notify scripts itself."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from keepalive_py.system import log, subprocesses
+from keepalive_py.vrrp import messages
+
+__all__ = ["MainWatch", "SpareNotifier"]
+
+TICK: Final = 1.0  # s. Ticks are counted, so that a pause of the whole host is a single one.
+MAX_IDLE_TICKS: Final = 4  # of a main process that gets no processor time
+MAX_BUSY_TICKS: Final = 30  # of one that computes, as in a large reload
+MAX_UPGRADE_TICKS: Final = 120  # between two programs
+BY_SHELL: Final = ("/bin/sh", "-c", 'exec "$@"', "sh")  # also for a file without `#!`
+
+
+def parent_time() -> int:
+    """Return the processor time of the main thread of the parent in clock ticks, or 0 (proc_pid_stat(5))."""
+    parent = os.getppid()
+    try:
+        fields = Path(f"/proc/{parent}/task/{parent}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return 0
+    return int(fields[11]) + int(fields[12])
+
+
+class MainWatch:
+    """Calls `on_change(True)` when the main process is silent, and `on_change(False)` when it is back."""
+
+    def __init__(self, on_change: Callable[[bool], None], used_time: Callable[[], int] = parent_time) -> None:
+        self.is_silent = self.is_upgrading = False
+        self._on_change = on_change
+        self._used_time = used_time
+        self._ticks = self._idle_ticks = 0
+        self._time: int | None = None
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_later(2 * TICK, self._tick)
+
+    def on_message(self) -> None:
+        self._ticks, self._idle_ticks, self._time = 0, 0, None
+        self._timer.cancel()
+        self._timer = self._loop.call_later(2 * TICK, self._tick)
+        if self.is_silent:
+            self.is_silent = False
+            self._on_change(False)
+
+    def _tick(self) -> None:
+        before, self._time = self._time, self._used_time()
+        self._ticks += 1
+        self._idle_ticks = self._idle_ticks + 1 if before in (None, self._time) else 0
+        if self.is_upgrading:
+            self.is_silent = self._ticks >= MAX_UPGRADE_TICKS
+        else:
+            self.is_silent = self._ticks >= MAX_BUSY_TICKS or self._idle_ticks >= MAX_IDLE_TICKS
+        if self.is_silent:
+            self._on_change(True)
+        else:
+            self._timer = self._loop.call_later(TICK, self._tick)
+
+
+class SpareNotifier:
+    """`unhandled` has the last change of each instance and group that the main process has not confirmed: its
+    number, state and priority."""
+
+    def __init__(self) -> None:
+        self.scripts = messages.SpareScripts()
+        self.unhandled: dict[tuple[str, str], tuple[int, str, int]] = {}
+        self._count = 0
+        self._children: list[subprocesses.Process] = []
+
+    def note(self, message: object) -> None:
+        if isinstance(message, messages.StateChanged):
+            self._count += 1
+            self.unhandled["INSTANCE", message.instance] = self._count, message.state, message.priority
+        elif isinstance(message, messages.GroupChanged):
+            self._count += 1
+            self.unhandled["GROUP", message.group] = self._count, message.state, 0
+
+    def confirm(self, count: int) -> None:
+        self.unhandled = {key: change for key, change in self.unhandled.items() if change[0] > count}
+        self._children = [child for child in self._children if child.poll() is None]
+
+    def run(self) -> None:
+        """Start the scripts of all unhandled changes."""
+        for (kind, name), (_, state, priority) in self.unhandled.items():
+            commands = self.scripts.commands.get((kind, name), {})
+            self._start(commands.get(state))
+            self._start(commands.get(""), kind, name, state, str(priority))
+        self.confirm(self._count)
+
+    def _start(self, command: messages.Command | None, *arguments: str) -> None:
+        if command is None:
+            return
+        for number in signal.valid_signals() - subprocesses.IGNORED_BY_PYTHON:
+            if signal.getsignal(number) is signal.SIG_IGN:  # a child would inherit that, but no handler
+                signal.signal(number, lambda *_: None)
+        try:
+            child = subprocesses.start(
+                (*BY_SHELL, *command.argv, *arguments), self.scripts.environment,
+                user=command.user, group=command.group, extra_groups=command.groups,
+            )  # fmt: skip
+            self._children.append(child)
+        except OSError as error:
+            log.warning(f"Call of script {command.argv[0]} failed: {error.strerror}")

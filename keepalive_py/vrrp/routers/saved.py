@@ -1,0 +1,73 @@
+"""The state of a router as JSON values, for the process that continues it in an upgrade.
+
+Times are those of the monotonic clock, which all processes share.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from keepalive_py.dataclasses import asdict
+from keepalive_py.net import parse_address
+from keepalive_py.vrrp.protocol.settings import RouterSettings
+from keepalive_py.vrrp.protocol.states import RouterState, Statistics
+
+if TYPE_CHECKING:
+    from keepalive_py.vrrp.routers.port import Port
+
+Saved = Mapping[str, Any]
+
+
+def export_port(port: Port, now: float) -> Saved:
+    router = port.router
+    return {
+        "name": router.settings.name,
+        "identity": _identity(router.settings),
+        "state": router.state.name,
+        "priority": router.priority,
+        "faults": dict(router.faults),
+        "time_left": router.deadline - now if router.state is RouterState.BACKUP else 0.0,
+        "backup": router.as_backup.export(),
+        "statistics": asdict(router.statistics),
+        "changed_at": port.changed_at,
+        "reason": port.reason,
+        "sent_sequence": port.sequence,
+        "received_sequence": port.reader.sequence,
+        "sequences": {str(source): number for source, number in port.reader.sequences.items()},
+        "old_checksum": port.reader.uses_old_checksum,
+    }
+
+
+def resume_port(port: Port, saved: Saved, now: float) -> None:
+    router, reader = port.router, port.reader
+    router.state, router.priority = RouterState[saved["state"]], saved["priority"]
+    router.faults = dict(saved["faults"])
+    router.statistics = Statistics(
+        **{name: saved["statistics"].get(name, 0) for name in Statistics.__slots__}
+    )
+    port.changed_at, port.reason, port.sequence = saved["changed_at"], saved["reason"], saved["sent_sequence"]
+    reader.sequence, reader.uses_old_checksum = saved["received_sequence"], saved["old_checksum"]
+    reader.sequences = {parse_address(source): number for source, number in saved["sequences"].items()}
+    if router.state is RouterState.MASTER:
+        router.continue_as_master(now)
+    elif router.state is RouterState.BACKUP:
+        router.as_backup.resume(saved["backup"])
+        router.deadline = now + saved["time_left"]
+
+
+def match_saved(state: Saved, routers: Iterable[RouterSettings]) -> dict[str, Saved]:
+    """Return the saved routers that go on, by their present name: an upgrade also loads the files."""
+    by_name = {(saved["identity"], saved["name"]): saved for saved in state.get("routers", ())}
+    by_identity = {identity: saved for (identity, _), saved in by_name.items()}
+    return {
+        router.name: by_name.get((identity, router.name), by_identity[identity])
+        for router in routers
+        if (identity := _identity(router)) in by_identity
+    }
+
+
+def _identity(router: RouterSettings) -> str:
+    return (
+        f"{int(router.family)} {router.virtual_router_id} {router.interface} {router.group or router.source}"
+    )

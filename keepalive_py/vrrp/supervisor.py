@@ -1,0 +1,187 @@
+"""The VRRP process as the main process sees it: its start, its signs of life, and its end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.problem import Problem
+from keepalive_py.system import log, succession
+from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.stored import Json
+from keepalive_py.system.worker import WorkerProcess
+from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.scheduling import hasten_start
+
+__all__ = ["Supervisor"]
+
+TITLE: Final = "VRRP"
+MODULE: Final = "keepalive_py.vrrp.process"
+TICK: Final = 1.0  # s. Ticks are counted, so that a pause of the whole host is a single one.
+LATE_TICKS: Final = 3  # without an answer, from which the status is in doubt
+HUNG_TICKS: Final = 6  # after which the process is replaced
+START_TICKS: Final = 60  # the same before its first answer
+REPORT_TIME: Final = 600.0  # s for which a replaced process is a problem
+
+
+class Supervisor:
+    """`greeting` returns the first messages for each process; it gets `Configure.predecessor`. `pid_file` ""
+    writes none."""
+
+    def __init__(
+        self,
+        on_message: Callable[[object], None],
+        greeting: Callable[[int | None], Iterable[object]],
+        on_tick: Callable[[], None],
+        pid_file: str,
+    ) -> None:
+        self.process = WorkerProcess(TITLE, MODULE, self._receive, self._on_start)
+        self._on_message = on_message
+        self._greeting = greeting
+        self._on_tick = on_tick
+        self._pid_file = pid_file
+        self._predecessor = succession.find(TITLE)
+        self._handled = self._silent_ticks = 0
+        self._max_ticks = START_TICKS
+        self._replaced_at: float | None = None
+        self._answered = asyncio.Event()
+        self._stopped = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def send(self, message: object) -> None:
+        self.process.send(message)
+
+    def problems(self) -> Iterator[Problem]:
+        remedy = "the daemon replaces it by itself; the log may name the cause"
+        if self._silent_ticks >= LATE_TICKS or not self.process.is_connected:
+            what = "the VRRP process does not answer, so the states of its instances are unknown"
+            yield Problem("vrrp_process_silent", what, remedy=remedy)
+        elif self._replaced_at is not None and (age := time.monotonic() - self._replaced_at) < REPORT_TIME:
+            what = "the VRRP process hung and was replaced"
+            yield Problem(
+                "vrrp_process_replaced", what, "", f"{age:.0f} s ago", "look for the cause in the log"
+            )
+
+    # ------------------------------------------------------------ start
+
+    @staticmethod
+    def dismiss_predecessor() -> None:
+        """Make the process of the previous program give up its addresses: this one runs no VRRP."""
+        if (predecessor := succession.find(TITLE)) is not None:
+            predecessor.dismiss(cleans_up=True)
+
+    async def look_at_predecessor(self) -> Json:
+        """Return the state of the process that the previous program has left running, or {}."""
+        if self._predecessor is None:
+            return {}
+        try:
+            return (await asyncio.to_thread(succession.ask, self._predecessor.end, succession.LOOK))[0]
+        except OSError as error:
+            log.warning(f"Cannot continue the previous VRRP process: {error}; starting a new one")
+            self._end_predecessor()
+            return {}
+
+    def _end_predecessor(self) -> None:
+        if self._predecessor is not None:
+            self._predecessor.dismiss(cleans_up=False)
+            self._predecessor, self.process.descriptors = None, ()
+
+    async def start(self) -> None:
+        if self._predecessor is not None:
+            self.process.descriptors = (self._predecessor.end.fileno(),)
+        await self.process.start()
+        self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+
+    def _on_start(self) -> None:
+        if self.process.pid is not None and self._predecessor is None:  # with one there is no hurry
+            hasten_start(self.process.pid)
+        self._handled, self._silent_ticks, self._max_ticks = 0, 0, START_TICKS
+        for message in (*self._greeting(next(iter(self.process.descriptors), None)), messages.Heartbeat(0)):
+            self.send(message)
+        if self._predecessor is None:
+            self._write_pid()
+
+    def _write_pid(self) -> None:
+        if self._pid_file:
+            try:
+                write_atomic(self._pid_file, f"{self.process.pid}\n".encode())
+            except OSError as error:
+                log.warning(f"Cannot write {self._pid_file}: {error.strerror}")
+
+    # ------------------------------------------------------------ signs of life
+
+    def _receive(self, message: object) -> None:
+        self._silent_ticks = 0
+        if isinstance(message, messages.Heartbeat):
+            self._max_ticks = HUNG_TICKS
+            self._answered.set()
+            if self._predecessor is not None:
+                self._end_predecessor()
+                self._write_pid()
+        elif isinstance(message, messages.Stopped):
+            self._stopped.set()
+        else:
+            self._handled += isinstance(message, messages.StateChanged | messages.GroupChanged)
+            self._on_message(message)
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+        self._silent_ticks += 1
+        if self._silent_ticks == self._max_ticks and self.process.is_connected:
+            text = f"The VRRP process has not answered for {self._max_ticks * TICK:g} s: replacing it"
+            log.logger.error(text, kind="worker")
+            self._replaced_at = time.monotonic()
+            self.process.kill()
+        self.send(messages.Heartbeat(self._handled))
+        self._on_tick()
+
+    async def wait_for_answer(self) -> bool:
+        """Tell whether the process works."""
+        self._answered.clear()
+        self.send(messages.Heartbeat(self._handled))
+        return await self._wait(self._answered)
+
+    async def _wait(self, event: asyncio.Event) -> bool:
+        """Wait for as long as the process may be silent."""
+        for _ in range(self._max_ticks):
+            if event.is_set() or not self.process.is_connected:
+                break
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(event.wait(), TICK)
+        return event.is_set()
+
+    # ------------------------------------------------------------ end
+
+    async def _send_last(self, message: object) -> bool:
+        if self._timer is not None:
+            self._timer.cancel()
+        self.process.is_stopping = True
+        self.send(message)
+        if not await self._wait(self._stopped):
+            self.process.kill()
+        return self._stopped.is_set()
+
+    async def leave_running(self) -> None:
+        """Leave the process to the program that this process executes next."""
+        end = await self.process.detach() if await self._send_last(messages.GoOn()) else None
+        if end is not None and self.process.pid is not None:
+            succession.Predecessor(self.process.pid, end).leave(TITLE)
+        else:
+            log.warning("The VRRP process does not go on during the upgrade: adverts pause")
+            await self.process.stop()
+
+    async def stop(self, *, keep: bool) -> None:
+        """End the process. If it is dead or hangs, a new one removes the addresses."""
+        if not await self._send_last(messages.Stop(keep)) and not keep:
+            await self.process.stop()
+            await self.process.start()
+            if not await self._send_last(messages.Stop()):
+                log.warning("The VRRP process did not stop in time: virtual addresses may remain")
+        await self.process.stop()
+        if self._pid_file:
+            with contextlib.suppress(OSError):
+                os.unlink(self._pid_file)
