@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -116,3 +117,11 @@ async def test_a_removed_instance_without_its_own_script_reports_a_fault(notifie
     made.configure(Config())
     made.on_state(state("DELETED"))
     assert notifier.scripts.started == [("/b",)]
+
+
+async def test_a_script_that_keeps_running_does_not_hold_back_that_of_a_fault(notifier):
+    made = notifications(notifier, notify_master=MASTER, notify_fault=BACKUP)
+    made.on_state(state("MASTER"))
+    made.on_state(state("FAULT"))
+    await asyncio.sleep(0.6)
+    assert notifier.scripts.started == [("/m",), ("/b",)]

@@ -11,8 +11,9 @@ import pytest
 from keepalive_py.net import Family
 from keepalive_py.vrrp.protocol.groups import SyncGroup
 from keepalive_py.vrrp.protocol.router import VirtualRouter
-from keepalive_py.vrrp.protocol.settings import RouterSettings
-from keepalive_py.vrrp.protocol.states import Reason, RouterState
+from keepalive_py.vrrp.protocol.settings import RouterSettings, Tracked
+from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
+from keepalive_py.vrrp.protocol.trackers import effect_of
 
 OWN, OTHER, LOWER = IPv4Address("10.0.0.2"), IPv4Address("10.0.0.3"), IPv4Address("10.0.0.1")
 MASTER, BACKUP, FAULT = RouterState.MASTER, RouterState.BACKUP, RouterState.FAULT
@@ -262,3 +263,118 @@ def test_only_adverts_of_an_accepted_master_may_repeat_without_a_decision() -> N
     router.on_advert(150, OTHER, 1.0, 5.0)
     router.set_priority(160, 5.5)
     assert not router.as_backup.on_repeated_advert(6.0)
+
+
+INIT = RouterState.INIT
+EVENTS = {
+    "timer": lambda router: router.on_timer(min(router.deadline, 9.0)),
+    "early timer": lambda router: router.on_timer(0.5),
+    "priority 0": lambda router: router.on_advert(0, OTHER, 1.0, 0.5),
+    "lower": lambda router: router.on_advert(99, OTHER, 1.0, 0.5),
+    "equal, lower address": lambda router: router.on_advert(100, LOWER, 1.0, 0.5),
+    "equal, our address": lambda router: router.on_advert(100, OWN, 1.0, 0.5),
+    "equal, higher address": lambda router: router.on_advert(100, OTHER, 1.0, 0.5),
+    "higher": lambda router: router.on_advert(101, LOWER, 1.0, 0.5),
+    "fault": lambda router: router.set_fault("y", "y failed", 0.5),
+    "end of fault": lambda router: router.set_fault("x", None, 0.5),
+    "address lost": lambda router: router.lose_state("IP", 0.5),
+    "reload": lambda router: router.configure(router.settings, 0.5),
+    "stop": lambda router: router.stop(),
+}
+# The state, the time of the timer, and adverts and changes of addresses. All other pairs change nothing.
+RESULTS = {
+    (BACKUP, "timer"): (MASTER, 4.609, [("advert", 100), "add"]),
+    (BACKUP, "priority 0"): (BACKUP, 1.109, []),
+    (BACKUP, "equal, lower address"): (BACKUP, 4.109, []),
+    (BACKUP, "equal, our address"): (BACKUP, 4.109, []),
+    (BACKUP, "equal, higher address"): (BACKUP, 4.109, []),
+    (BACKUP, "higher"): (BACKUP, 4.109, []),
+    (BACKUP, "fault"): (FAULT, NEVER, []),
+    (BACKUP, "stop"): (INIT, NEVER, []),
+    (MASTER, "timer"): (MASTER, 2.0, [("advert", 100)]),
+    (MASTER, "priority 0"): (MASTER, 1.5, [("advert", 100)]),
+    (MASTER, "lower"): (MASTER, 1.5, [("advert", 100)]),
+    (MASTER, "equal, lower address"): (MASTER, 1.5, [("advert", 100)]),
+    (MASTER, "equal, higher address"): (BACKUP, 4.109, ["remove"]),
+    (MASTER, "higher"): (BACKUP, 4.109, ["remove"]),
+    (MASTER, "fault"): (FAULT, NEVER, [("advert", 0), "remove"]),
+    (MASTER, "address lost"): (BACKUP, 1.109, [("advert", 0), "remove"]),
+    (MASTER, "reload"): (MASTER, 0.5, []),
+    (MASTER, "stop"): (INIT, NEVER, [("advert", 0), "remove"]),
+    (FAULT, "end of fault"): (BACKUP, 4.109, []),
+    (FAULT, "stop"): (INIT, NEVER, []),
+}
+
+
+@pytest.mark.parametrize("event", EVENTS)
+@pytest.mark.parametrize("state", RouterState, ids=lambda state: state.name)
+def test_each_event_in_each_state(state, event):
+    router, host, _ = build()
+    if state is INIT:
+        router.stop()
+    elif state is MASTER:
+        router.become_master(0.0, Reason.NO_ADVERTS, "")
+    elif state is FAULT:
+        router.set_fault("x", "x failed", 0.0)
+    host.take()
+    expected = RESULTS.get((state, event), (state, round(router.deadline, 3), []))
+    EVENTS[event](router)
+    actions = [action for action in host.take() if action in ("add", "remove") or action[0] == "advert"]
+    assert (router.state, round(router.deadline, 3), actions) == expected
+
+
+def test_no_member_is_a_backup_for_a_moment_while_its_group_has_a_fault():
+    group, host, _ = group_of(100, 100)
+    for router in group.members():
+        router.set_fault("x", "x failed", 1.0)
+    host.take()
+    group.members()[0].set_fault("x", None, 2.0)
+    assert host.take() == []
+
+
+@pytest.mark.parametrize("failed", range(3))
+def test_a_group_that_starts_with_a_fault_recovers(failed):
+    group, host, clock = group_of(100, 100, 100)
+    for router in group.members():
+        router.stop()
+    group.members()[failed].set_fault("x", "x failed", 0.0)
+    host.take()
+    group.start(0.0)
+    assert [action[1] for action in host.take()] == ["FAULT"] * 4
+    group.members()[failed].set_fault("x", None, 0.0)
+    clock.run(4.0)
+    assert states(group) == {MASTER}
+
+
+def test_a_new_member_joins_its_masters():
+    group, host, clock = group_of(100, 100)
+    clock.run(4.0)
+    new = VirtualRouter(replace(group.members()[0].settings, name="new"), host)
+    group = SyncGroup("G", host, (*group.members(), new))
+    group.settle(4.0)
+    new.start(4.0)
+    assert states(group) == {MASTER}
+    assert "remove" not in host.take()
+
+
+@pytest.mark.parametrize(
+    ("other", "pause", "state", "repeats_arp"),
+    [
+        (None, 2.0, MASTER, False),
+        (None, 4.0, MASTER, True),
+        (50, 3.5, MASTER, True),
+        (50, 4.0, BACKUP, False),
+    ],
+)
+def test_a_master_after_a_pause(other, pause, state, repeats_arp):
+    router, host, _ = build(yields_after_pause_to=other)
+    router.become_master(0.0, Reason.NO_ADVERTS, "")
+    host.take()
+    router.on_timer(pause)
+    assert (router.state, ("gratuitous", 5) in host.take()) == (state, repeats_arp)
+
+
+@pytest.mark.parametrize(("weight", "value", "priority"), [(-254, 0, 1), (-100, 0, 1), (254, 1, 254)])
+def test_a_tracked_priority_is_never_one_with_a_meaning_of_its_own(weight, value, priority):
+    router, _, _ = build(trackers=(Tracked("script", "s", weight),))
+    assert effect_of(router.settings, {("script", "s"): value}).priority == priority

@@ -1,0 +1,246 @@
+"""Upgrades, hung and killed processes, scripts and containers, with two real daemons.
+
+KEEPALIVE_UPGRADES sets the number of upgrades in a row.
+"""
+
+import json
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from lab.vrrp_pair import Pair
+from lab.vrrp_scenarios import instance
+
+import keepalive_py
+from keepalive_py.cli.takeover.programs import children
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.waiting import eventually
+from keepalive_py.system import upgrade
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
+
+UPGRADES = int(os.environ.get("KEEPALIVE_UPGRADES", "3"))
+ROOT = Path(keepalive_py.__file__).parents[1]
+FAST = "version 3\nadvert_int 0.1\n"
+TRACK = "track_script {\n ok\n}\n"
+SCRIPT = 'vrrp_script ok {\n script "/bin/sh DIRECTORY/check"\n interval 0.5\n timeout 3\n init_fail\n}\n'
+BFD = """\
+bfd_instance peer {
+ neighbor_ip PEER
+ source_ip SELF
+ min_rx 100
+ min_tx 100
+ multiplier 3
+ authentication meticulous keyed sha1
+ password 1 secret
+}
+"""
+SERVICE = """\
+virtual_server 10.0.0.100 80 {
+ alpha
+ delay_loop 1
+ lb_algo rr
+ lb_kind DR
+ protocol TCP
+ real_server 10.0.0.9 80 {
+  MISC_CHECK {
+   misc_path "/bin/sleep 0.8"
+   misc_timeout 30
+  }
+ }
+}
+"""
+
+
+class Wrapped(KeepalivePy):
+    """A daemon without a state directory. `wrapper` is the command that starts it."""
+
+    wrapper = ()
+
+    def command(self):
+        return [*self.wrapper, *super().command(), "-G", "--dataplane=memory"]
+
+
+@pytest.fixture
+def pair(tmp_path):
+    made = Pair(tmp_path, Wrapped, Wrapped)
+    yield made
+    print(made.describe())
+    made.close()
+    assert not any("internal error" in node.daemon.log.read_text() for node in (made.a, made.b))
+
+
+def wait(holds):
+    eventually(holds, within=60, what="the condition")
+
+
+def configure(pair, options, before=""):
+    for node, priority in ((pair.a, 150), (pair.b, 100)):
+        (node.directory / "check").touch()
+        node.configure(before + instance(options)(priority))
+
+
+def start(pair, options, before=""):
+    configure(pair, options, before)
+    pair.a.daemon.start()
+    pair.wait("MASTER", "")
+    pair.b.daemon.start()
+    pair.wait("MASTER", "BACKUP")
+
+
+def in_shell(commands):
+    return "unshare", "-m", "sh", "-ec", f'{commands}; exec "$@"', "sh"
+
+
+def has_address(node):
+    return any(address.startswith("10.0.0.100/") for address in node.addresses())
+
+
+def vrrp_pid(node):
+    with suppress(FileNotFoundError):
+        return int((node.directory / "r.pid").read_text())
+
+
+def instances(node):
+    return json.loads(node.daemon._request("GET", "/v1/vrrp"))["instances"]
+
+
+def changes(pair):
+    return [[line for line in node.daemon.lines() if "Entering" in line] for node in (pair.a, pair.b)]
+
+
+def upgrade_in_place(node):
+    before = vrrp_pid(node)
+    node.daemon._call_and_wait(lambda: node.daemon.send(upgrade.SIGNAL), "Startup complete")
+    wait(lambda: vrrp_pid(node) not in (None, before) and not Path(f"/proc/{before}").exists())
+
+
+def test_upgrades_and_reloads_change_no_state(pair):
+    """One node has a full disk, the other no state directory."""
+    state = pair.a.directory / "state"
+    state.mkdir()
+    pair.a.daemon.wrapper = in_shell(f"mount -t tmpfs -o size=4k,mode=700 none {state}; echo >{state}/filler")
+    pair.a.daemon.options = ("--state-directory", str(state))
+    options = FAST + TRACK + "track_bfd {\n peer\n}\ntrack_service {\n 10.0.0.100:80\n}\nuse_vmac\n"
+    options += "virtual_routes {\n 10.9.0.0/16 dev eth0\n}"
+    configure(pair, options, SCRIPT + BFD + SERVICE)
+    for node in (pair.a, pair.b):
+        (node.directory / "check").write_text("sleep 0.9")
+        node.daemon.start()
+    pair.wait("MASTER", "BACKUP")
+    before, host = changes(pair), pair.a.record()[2:]
+    for number in range(UPGRADES):
+        upgrade_in_place((pair.a, pair.b)[number % 2])
+    configure(pair, options, SCRIPT.replace("timeout 3", "timeout 4") + BFD + SERVICE)
+    pair.a.daemon.reload_and_wait()
+    assert (pair.a.record()[2:], changes(pair)) == (host, before)
+
+    pair.a.daemon.stop()
+    pair.wait("STOP", "FAULT")  # BFD still works
+    assert pair.a.record()[2:4] == (("10.0.0.1/24 eth0",), ())
+    assert pair.a.space.output(["sysctl", "-n", "net.ipv4.conf.eth0.arp_ignore"]).strip() == "0"
+
+
+def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
+    held = 'global_defs {\n startup_script "/bin/sh DIRECTORY/check"\n startup_script_timeout 60\n}\n'
+    start(pair, FAST, held)
+    flag = pair.b.directory / "starting"
+    (pair.b.directory / "check").write_text(f"touch {flag}; while [ -e {flag} ]; do sleep 0.1; done")
+    pair.b.daemon.send(upgrade.SIGNAL)
+    wait(flag.exists)
+    pair.a.daemon.stop()
+    wait(lambda: has_address(pair.b))
+    flag.unlink()
+    wait(lambda: pair.b.call_lines() == ["INSTANCE V BACKUP 100", "INSTANCE V MASTER 100"])
+
+    pair.b.configure(SERVICE)
+    pair.b.daemon.send(upgrade.SIGNAL)
+    wait(lambda: not has_address(pair.b))
+
+
+def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
+    release, installed = tmp_path / "release", tmp_path / "installed"
+    release.mkdir()
+    archive = subprocess.check_output(
+        ["git", "-c", "safe.directory=*", "-C", ROOT, "archive", "fefd33a", "keepalive_py"]
+    )
+    subprocess.run(["tar", "-x", "-C", release], input=archive, check=True)
+    (release / "keepalive_py/_version.py").write_text('version = __version__ = "0.1.0"\n')
+    installed.symlink_to(release)
+    node = pair.a
+    node.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
+    node.daemon.options = ("--state-directory", str(node.directory / "state"))
+    options = FAST + TRACK + "use_vmac\nvirtual_routes {\n 10.9.0.0/16 dev eth0\n}"
+    configure(pair, options, SCRIPT)
+    (node.directory / "check").write_text("sleep 0.9")
+    node.daemon.start()
+    wait(lambda: node.record().routes)
+    assert str(release) in Path(f"/proc/{vrrp_pid(node)}/environ").read_text()
+    before = changes(pair), node.record()[2:], node.space.output(["ip", "link"])
+    installed.unlink()
+    installed.symlink_to(ROOT)
+    upgrade_in_place(node)
+    wait(lambda: [each["state"] for each in instances(node)] == ["MASTER"])
+    assert (changes(pair), node.record()[2:], node.space.output(["ip", "link"])) == before
+    node.daemon.stop()
+    assert node.record()[2:4] == (("10.0.0.1/24 eth0",), ())
+
+
+def test_a_hung_script_and_a_hung_or_killed_main_process(pair):
+    start(pair, FAST + TRACK + "nopreempt", SCRIPT)
+    a, b = pair.a, pair.b
+    (a.directory / "check").write_text("exec sleep 100")
+    pair.wait("FAULT", "MASTER")
+    (a.directory / "check").write_text("")
+    pair.wait("BACKUP", "MASTER")
+
+    b.daemon.send(signal.SIGSTOP)
+    wait(lambda: has_address(a) and not has_address(b) and b.call_lines()[-1] == "INSTANCE V BACKUP 1")
+    a.daemon.kill()
+    wait(lambda: a.call_lines()[-1] == "INSTANCE V STOP 150" and not has_address(a))
+    wait(lambda: has_address(b) and b.call_lines()[-1] == "INSTANCE V MASTER 1")  # no other node is left
+    b.daemon.send(signal.SIGCONT)
+    wait(lambda: "(V) Changing effective priority from 1 to 100" in b.daemon.lines())
+
+
+def test_a_hung_vrrp_process_is_replaced_and_reported(pair):
+    start(pair, FAST)
+    os.kill(vrrp_pid(pair.a), signal.SIGSTOP)
+    pair.wait("", "MASTER")
+    wait(lambda: "vrrp_process_replaced" in [each["kind"] for each in pair.a.daemon.status()["problems"]])
+    pair.wait("MASTER", "BACKUP")
+    wait(lambda: instances(pair.a)[0]["statistics"]["become_master"] == 0)
+    os.kill(vrrp_pid(pair.a), signal.SIGSTOP)
+    pair.a.daemon.stop()
+    assert not has_address(pair.a)
+
+
+def test_a_node_that_cannot_add_addresses_or_hear_adverts_is_in_fault(pair):
+    pair.a.daemon.wrapper = ("setpriv", "--bounding-set", "-net_admin")
+    configure(pair, FAST + "unicast_src_ip SELF\nunicast_peer {\n PEER\n}")
+    pair.b.space.ip("addr flush dev eth0")
+    for node in (pair.a, pair.b):
+        node.daemon.start()
+    pair.wait("FAULT", "FAULT")
+    pair.b.space.ip("addr add 10.0.0.2/24 dev eth0")
+    pair.wait("FAULT", "MASTER")
+    assert changes(pair)[0] == ["(V) Entering FAULT STATE (init)"]
+
+
+def test_as_first_process_of_a_container_with_a_full_run_and_read_only_sysctls(pair):
+    node = pair.a
+    mounts = "mount -t tmpfs -o size=4k none /run; echo >/run/filler; mount -o bind,ro /proc/sys /proc/sys"
+    node.daemon.wrapper = ("unshare", "-pf", "--mount-proc", "--kill-child", *in_shell(mounts))
+    node.daemon.options = ("-p/run/keepalived.pid",)
+    configure(pair, FAST + TRACK + "use_vmac", SCRIPT)
+    (node.directory / "check").write_text("sleep 1 &")
+    node.daemon.start()
+    pair.wait("MASTER", "")
+    assert node.space.output(["sysctl", "-n", "net.ipv4.conf.eth0.arp_ignore"]).strip() == "1"
+    assert "Cannot write /run/keepalived.pid" in node.daemon.log.read_text()
+    (node.directory / "check").write_text("")
+    (first,) = children(node.daemon.pid)
+    wait(lambda: len(list(children(first))) == 1)  # the VRRP process
