@@ -20,7 +20,6 @@ async def run_boundary_script(engine: Engine, title: str, script: Script | None,
     result: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     try:
         engine.launcher.launch(script, timeout, result.set_result)
-        engine.run_once()  # starts the timeout
     except (ProbeFailed, LocalProbeError) as error:
         log.warning(f"Call of {title} script {script.command} failed: {error}")
         return

@@ -92,12 +92,15 @@ class Launcher:
         self._environment = script_environment()
         self.kill_sequence = KILL_SEQUENCE
         self.running: set[Child] = set()
+        self.stuck: set[Child] = set()  # SIGKILL had no effect, as in a call to a file system that hangs
 
     def launch(self, script: Script, timeout: float, on_exit: OnExit) -> Child:
         """Start `script`. `on_exit` is called once, from the event loop.
 
         Raises ProbeFailed(FAULT) if it cannot be executed, LocalProbeError if no child can be started.
         """
+        if any(child.argv == script.argv for child in self.stuck):
+            raise ProbeFailed(Reason.FAULT, "its last run timed out and cannot be killed")
         process = self._start(script)
         try:
             end = open_end(process.pid)
@@ -106,6 +109,7 @@ class Launcher:
             process.wait()
             raise local_error(error.errno or 0, "waiting for a child") from None
         child = Child(self._reactor, self, process, end, timeout, on_exit)
+        child.argv = script.argv
         self.running.add(child)
         return child
 
@@ -190,7 +194,17 @@ def _check_executable(program: str) -> None:
 class Child:
     """A running child. The wheel holds its timeout, epoll the descriptor `end`."""
 
-    __slots__ = ("_end", "_is_timed_out", "_kills", "_launcher", "_on_exit", "_process", "_reactor", "slot")
+    __slots__ = (
+        "_end",
+        "_is_timed_out",
+        "_kills",
+        "_launcher",
+        "_on_exit",
+        "_process",
+        "_reactor",
+        "argv",
+        "slot",
+    )
 
     def __init__(
         self,
@@ -208,6 +222,7 @@ class Child:
         self._kills = 0
         self._is_timed_out = False
         self._on_exit: OnExit | None = on_exit
+        self.argv: tuple[str, ...] = ()
         self.slot = NOT_SCHEDULED
         reactor.add(end, self)
         self._set_deadline(reactor.clock() + timeout)
@@ -230,6 +245,11 @@ class Child:
         delays = self._launcher.kill_sequence
         self._set_deadline(now + delays[min(self._kills, len(delays) - 1)])
         self._kills += 1
+        if self._kills == len(KILL_SEQUENCE):
+            self._launcher.stuck.add(self)
+            on_exit, self._on_exit = self._on_exit, None
+            if on_exit is not None:
+                on_exit(Exit(signal=signal.SIGKILL, timed_out=True))
 
     def kill(self, number: signal.Signals) -> None:
         """Send a signal to the process group. Its id cannot be reused before the child is reaped."""
@@ -247,6 +267,7 @@ class Child:
         self._reactor.remove(self._end)
         os.close(self._end)
         self._launcher.running.discard(self)
+        self._launcher.stuck.discard(self)
         if self._on_exit is not None:
             self._on_exit(outcome)
 
