@@ -26,6 +26,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
+from isolated import isolate
+
 from keepalive_py.lab.daemons import Daemon, KeepalivePy
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
@@ -250,6 +252,7 @@ def has_reloaded(daemon: Daemon) -> bool:
 
 
 if __name__ == "__main__":
+    isolate()
     measures = {"failover": failover, "addresses": addresses, "load": load, "cpu": cpu, "reload": reload}
     measure = measures[sys.argv[1]]
     if measure is reload:

@@ -129,6 +129,7 @@ class VrrpComponent(Component):
         return {
             "pid": self._worker.process.pid,
             "restarts": self._worker.process.restarts,
+            "warnings": [str(problem) for problem in self._worker.problems()],
             "drained": str(self._node.drains.of(None, time.time()) or ""),
             "instances": list(self._instances.values()),
             "groups": dict(self._groups),

@@ -5,6 +5,7 @@ KEEPALIVE_UPGRADES sets the number of upgrades in a row.
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 from contextlib import suppress
@@ -244,3 +245,16 @@ def test_as_first_process_of_a_container_with_a_full_run_and_read_only_sysctls(p
     (node.directory / "check").write_text("")
     (first,) = children(node.daemon.pid)
     wait(lambda: len(list(children(first))) == 1)  # the VRRP process
+
+
+def test_an_upgrade_to_a_program_that_cannot_take_over_is_refused(pair, tmp_path):
+    installed = shutil.copytree(ROOT / "keepalive_py", tmp_path / "installed/keepalive_py")
+    (installed / "bfd/stand_in.py").unlink()
+    daemon = pair.a.daemon
+    daemon.wrapper = ("env", f"PYTHONPATH={installed.parent}")
+    configure(pair, FAST + "track_bfd {\n peer weight 1\n}", BFD)
+    daemon.start_and_wait()
+    pair.wait("MASTER", "")
+    daemon.send(upgrade.SIGNAL)
+    wait(lambda: any("Upgrade refused" in line and "BFD sessions" in line for line in daemon.lines()))
+    assert has_address(pair.a)

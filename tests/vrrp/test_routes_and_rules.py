@@ -12,7 +12,7 @@ from lab.daemons import Daemon, Keepalived, KeepalivePy
 from lab.vrrp_scenarios import instance
 
 from keepalive_py.lab.namespace import Namespace
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.lab.waiting import equal, eventually
 
 pytestmark = pytest.mark.skipif(
     shutil.which(Keepalived.program) is None or os.geteuid() != 0, reason="lacking: keepalived, root"
@@ -76,6 +76,9 @@ def run_master(program: type[Daemon], directory: Path) -> tuple[list[str], list[
         try:
             eventually(lambda: LAST_RULE in node.output(["ip", "rule"]), within=60, what=daemon.tail)
             as_master = read_routing(node)
+            if program is KeepalivePy:  # it adds all again after such events, and none may double
+                node.ip("link set eth1 mtu 1400", f"rule del {LAST_RULE}")
+                equal(lambda: read_routing(node), as_master, within=60, what="routes and rules")
         finally:
             daemon.stop()
             print(daemon.tail())

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import socket
 from collections.abc import Collection, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +22,7 @@ from keepalive_py.vrrp.interface.wanted import Claims, parse_claims
 
 FILE: Final = Format("vrrp-host.json", 2)
 ADDRESS_FILE: Final = "vrrp.json"  # earlier versions have their addresses there, with links by name
+MAX_DISK_WAIT: Final = 0.5  # s
 SYSCTLS: Final = Path("/proc/sys/net")
 
 
@@ -30,6 +33,7 @@ class HostRecord:
         self.originals: dict[str, str] = {}
         self.claims = Claims()
         self._directory = directory
+        self._disk = ThreadPoolExecutor(1, "record")
         self._earlier = Ownership(directory, ADDRESS_FILE)
 
     def load(self, table: InterfaceTable) -> Claims:
@@ -47,13 +51,14 @@ class HostRecord:
         self.claims = self.claims.join(Claims(addresses=earlier))
         return self.claims
 
-    def claim(self, claims: Claims) -> None:
-        self.claims = claims
-        self.save()
-
     def save(self) -> None:
-        """Write the record before the host is changed."""
-        record = {"boot_id": boot_id(), "sysctls": self.originals, **self.claims.export()}
+        """Write the record before the host is changed. A disk that hangs does not hold the change back."""
+        if self._directory:
+            record = {"boot_id": boot_id(), "sysctls": dict(self.originals), **self.claims.export()}
+            with contextlib.suppress(TimeoutError):
+                self._disk.submit(self._write, record).result(MAX_DISK_WAIT)
+
+    def _write(self, record: Json) -> None:
         try:
             stored_files.save(self._directory, FILE, record)
             self._earlier.replace_all({})

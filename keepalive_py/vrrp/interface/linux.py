@@ -91,7 +91,8 @@ class LinuxKernel:
             await asyncio.sleep(0)
 
     async def save(self, claims: Claims) -> None:
-        await self._thread.run(self.record.claim, claims)
+        self.record.claims = claims
+        await self._thread.run(self.record.save)
 
     async def write_filters(self, table: str, filters: Filters) -> None:
         await self._thread.run(self._firewall.write, table, filters)

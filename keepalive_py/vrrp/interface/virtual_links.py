@@ -19,6 +19,7 @@ from keepalive_py.vrrp.actions import InterfaceSettings
 MAC_PREFIX: Final = {Family.INET: "00:00:5e:00:01", Family.INET6: "00:00:5e:00:02"}  # RFC 9568 section 7.3
 NO_LINK_LOCAL: Final = 1  # addr_gen_mode: the address is copied from the base interface
 KINDS: Final = ("macvlan", "ipvlan")
+TAP_KINDS: Final = {"macvtap": "macvlan", "ipvtap": "ipvlan"}
 Links = Mapping[str, LinkEntry]
 
 
@@ -42,7 +43,7 @@ class VirtualLink(NamedTuple):
         base = links.get(self.base)
         if base is None:
             return None
-        return base.base if base.kind == self.kind else base.ifindex
+        return base.base if TAP_KINDS.get(base.kind, base.kind) == self.kind else base.ifindex
 
     def matches(self, entry: LinkEntry, links: Links) -> bool:
         """Tell whether a link of the host is this one, apart from its name."""

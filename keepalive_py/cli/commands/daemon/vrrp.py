@@ -59,6 +59,7 @@ def cells(row: Row) -> Sequence[Cell]:
 
 def problems(reply: Mapping[str, Any]) -> Iterator[str]:
     """Yield what needs attention: faults, and adverts of another node that do not count."""
+    yield from (f"Warning: {text}" for text in reply.get("warnings", ()))
     if reply["drained"]:
         yield f"This node is {reply['drained']}"
     for row in reply["instances"]:
