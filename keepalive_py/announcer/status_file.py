@@ -11,6 +11,8 @@ def _rename_fields(status: Json) -> Json:
     for vip in status.get("vips", {}).values():
         if vip["state"] == "held":
             vip["state"] = "not_announced"
+    for name, drain in status.get("drains", {}).items():
+        status["drains"][name] = renamed(drain, since="created_at", until="expires_at")
     return dict(renamed(status, written="written_at", disagreements="export_mismatches"))
 
 

@@ -12,13 +12,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import json
 import os
 import stat
 import threading
 from collections.abc import Collection, Iterator
-from pathlib import Path
-from typing import Any, Final, NamedTuple, TextIO
+from typing import Final, NamedTuple, TextIO
 
 __all__ = [
     "ForeignFile",
@@ -28,9 +26,7 @@ __all__ = [
     "open_for_writing",
     "open_null",
     "others_can_write",
-    "read_json",
     "write_atomic",
-    "write_json",
     "write_setting",
 ]
 
@@ -277,21 +273,3 @@ def _open_name(directory: int, name: str, is_directory: bool) -> int:
         return os.open(name, PATH_FLAGS, dir_fd=directory)
     except FileNotFoundError:
         return -1
-
-
-def write_json(path: Path, value: Any) -> None:
-    """Replace the file and create its directory. Raises OSError."""
-    if not path.parent.is_dir():
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.parent.chmod(0o700)  # the daemon's umask removes the permission to search it
-    write_atomic(str(path), json.dumps(value, indent=1).encode() + b"\n", mode=0o644)
-
-
-def read_json(path: Path) -> dict[str, Any]:
-    """Return the object in the file, or {} if the file is missing or damaged. Raises OSError if it cannot be
-    read."""
-    try:
-        value = json.loads(path.read_text(encoding="utf-8"))
-    except (FileNotFoundError, ValueError, RecursionError):
-        return {}
-    return value if isinstance(value, dict) else {}

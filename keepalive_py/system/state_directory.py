@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import json
 import os
 import threading
 from collections.abc import Callable, Mapping
@@ -57,7 +56,7 @@ class StateDirectory:
 
     def save(self, file: Format, value: Mapping[str, Any]) -> bool:
         """Write a value, and return whether it is on the disk."""
-        return self.write_json(file.name, {file.marker: file.version, **value})
+        return self.write(file.name, file.encode(value, indent=1).encode() + b"\n")
 
     def load(self, file: Format, parse: Callable[[Json], T]) -> T | None:
         """Return what can be read of a file, or None. A damaged or newer one is kept and reported."""
@@ -71,23 +70,6 @@ class StateDirectory:
         except OSError as error:
             self._log_error(error)
             return None
-
-    def write_json(self, name: str, value: Any) -> bool:
-        """Write a value, and return whether it is on the disk."""
-        return self.write(name, json.dumps(value, indent=1).encode() + b"\n")
-
-    def read_json(self, name: str) -> dict[str, Any]:
-        """Return the object in a file, or {} if the file is missing or damaged."""
-        content = self.read(name)
-        if content is None:
-            return {}
-        with contextlib.suppress(ValueError, RecursionError):
-            value = json.loads(content)
-            if isinstance(value, dict):
-                return value
-        if self._logged.is_new(name):
-            self.warn(f"{self.path}/{name} is damaged, ignoring it")
-        return {}
 
     def write(self, name: str, content: bytes) -> bool:
         """Replace a file, and return whether it is on the disk. Only the daemon's user can read it."""

@@ -16,13 +16,14 @@ from lab.daemons import PreloadedKeepalivePy
 from lab.preload import Preload
 
 from keepalive_py.announcer.render import Switch
+from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.lab.cluster import NO_SYSLOG, MakeDaemon, rendered
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.routing import PROCESSES as LAB_PROCESSES
 from keepalive_py.lab.routing import BirdProcess, kill_processes, spawn
 from keepalive_py.lab.waiting import equal, eventually
-from keepalive_py.system.atomic_write import read_json
+from keepalive_py.system import stored_files
 
 CTL = Path(sys.executable).parent / "keepalive-ctl"
 VIPS = {4: "192.0.2.10", 6: "2001:db8:1::10"}
@@ -143,7 +144,7 @@ class OneNode:
         self.daemon.start()
 
     def status(self) -> dict[str, Any]:
-        return read_json(self.directory / "state" / "status.json")
+        return stored_files.load(str(self.directory / "state"), STATUS_FILE, dict) or {}
 
     def seen(self, key: str) -> Any:
         return self.status().get("vips", {}).get(self.vip, {}).get(key)

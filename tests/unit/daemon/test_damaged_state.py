@@ -23,6 +23,7 @@ from keepalive_py.kernel.address_ownership import Ownership, boot_id
 from keepalive_py.node.drains import Drain, Drains
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format
 
 HOSTILE = (None, True, -1, 10**30, 10**400, 1e300, math.inf, math.nan, "", "x\ud800", [], [[]], {}, {"a": {}})
 
@@ -50,12 +51,12 @@ def written(directory: StateDirectory) -> None:
     generations.add(
         ConfigSnapshot("lb.conf", None, {"lb.conf": b"a"}, {}, {"*.conf": ("lb.conf",)}), 1.0, 1, 2
     )
-    directory.write_json("config/pin.json", {"generation": 1, "digest": "d"})
+    directory.save(Format("config/pin.json", 2), {"generation": 1, "digest": "d"})
     override = Override(action=Action.WEIGHT, server="192.0.2.1", weight=3, expires_at=4e9)
-    directory.write_json(OVERRIDES, {"overrides": [override.as_json()]})
-    directory.write_json("drains.json", {"all": asdict(Drain("me", "why", 1.0, 4e9))})
+    directory.save(Format(OVERRIDES, 2), {"overrides": [override.as_json()]})
+    directory.save(Format("drains.json", 2), {"all": asdict(Drain("me", "why", 1.0, 4e9))})
     owned = {"boot_id": boot_id(), "addresses": {"192.0.2.1": ["lo"]}}
-    directory.write_json("announcer.json", owned)
+    directory.save(Format("announcer.json", 2), owned)
 
 
 MARK = """

@@ -11,6 +11,7 @@ from keepalive_py.config.language.source import Documents, SourceProblem
 from keepalive_py.daemon.reload.generations import Generations, Pin
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format
 
 
 def capture(text: str) -> ConfigSnapshot:
@@ -78,7 +79,7 @@ def test_a_damaged_generation_is_not_one(kept: Generations, damage: bytes) -> No
 
 def test_texts_that_somebody_changed_are_not_those_that_ran(kept: Generations) -> None:
     kept.add(capture("a"), 0.0, 1, 2)
-    kept.directory.write_json("config/1.files.json", capture("b").as_json())
+    kept.directory.save(Format("config/1.files.json", 2), capture("b").as_json())
     assert kept.texts(1) is None
 
 

@@ -17,6 +17,7 @@ from keepalive_py.daemon.overrides import store as overrides
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format
 
 A, B = "10.1.0.1", "10.1.0.2"
 VS = "TCP 10.0.0.1:80"
@@ -153,8 +154,8 @@ async def test_it_outlives_a_restart(start: Start, tmp_path: Path) -> None:
 
 async def test_a_damaged_memory_is_no_memory(start: Start, tmp_path: Path) -> None:
     state = str(tmp_path / "state")
-    StateDirectory(state).write_json(
-        "overrides.json", {"overrides": [3, {"action": "explode", "server": A}, {"server": A}]}
+    StateDirectory(state).save(
+        Format("overrides.json", 2), {"overrides": [3, {"action": "explode", "server": A}, {"server": A}]}
     )
     rig = await start(TWO, state=state)
     assert (await rig.table())[VS] == {f"{A}:80": 1, f"{B}:80": 1}
@@ -256,10 +257,10 @@ async def test_what_could_not_be_written_down_is_said_and_written_later(
     rig = await start(TWO, state=str(tmp_path))
     assert (await give(rig, "drain", A))["persisted"]
     with monkeypatch.context() as full:
-        full.setattr(StateDirectory, "write_json", lambda *_: False)
+        full.setattr(StateDirectory, "save", lambda *_: False)
         assert not (await lift(rig, A))["persisted"]
         await asyncio.sleep(0.05)
         assert sum("Cannot save overrides" in line for line in rig.lines) == 1
-        assert state.read_json("overrides.json")["overrides"]
+        assert state.load(Format("overrides.json", 2), dict)["overrides"]
     await until(lambda: "Overrides are saved again" in rig.lines)
-    assert not state.read_json("overrides.json")["overrides"]
+    assert not state.load(Format("overrides.json", 2), dict)["overrides"]

@@ -16,6 +16,7 @@ from keepalive_py.daemon.reload.reload_checks import new_problems, removal_limit
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format
 
 ONE = virtual_server("192.0.2.1", "192.0.2.2")
 TWO = virtual_server("192.0.2.3", "192.0.2.4", address="10.0.0.2")
@@ -81,7 +82,7 @@ def test_services_of_ours_are_remembered(tmp_path: Path) -> None:
     ]  # fmt: skip
     remember_owned(directory, keys)
     assert owned_before(directory) == keys
-    directory.write_json("owned_services.json", {"services": [{"protocol": "TCP"}]})
+    directory.save(Format("owned_services.json", 2), {"services": [{"protocol": "TCP"}]})
     assert owned_before(directory) == []
 
 

@@ -10,6 +10,7 @@ import pytest
 from keepalive_py.cli.options import parse
 from keepalive_py.daemon.options import Options
 from keepalive_py.system.state_directory import StateDirectory, state_directory
+from keepalive_py.system.stored import Format
 
 
 class Kept(StateDirectory):
@@ -24,12 +25,12 @@ def test_written_files_are_read_again_and_private(tmp_path: Path) -> None:
     kept = Kept(tmp_path / "a" / "b")
     old = os.umask(0o177)  # the daemon's own
     try:
-        assert kept.write_json("history/1.json", {"a": [1]})
+        assert kept.save(Format("history/1.json", 2), {"a": [1]})
         assert kept.write("plain", b"\0x")
     finally:
         os.umask(old)
     again = Kept(tmp_path / "a" / "b")
-    assert again.read_json("history/1.json") == {"a": [1]}
+    assert again.load(Format("history/1.json", 2), dict) == {"a": [1]}
     assert again.read("plain") == b"\0x"
     assert (again.names(), again.names("history")) == (["history", "plain"], ["1.json"])
     assert (tmp_path / "a" / "b" / "plain").stat().st_mode & 0o777 == 0o600
@@ -52,16 +53,16 @@ def test_a_write_replaces_and_leaves_no_draft(tmp_path: Path) -> None:
 def test_without_a_directory_nothing_is_saved_or_logged() -> None:
     kept = Kept("")
     assert not kept
-    assert not kept.write_json("x", {})
-    assert (kept.read("x"), kept.read_json("x"), kept.names(), kept.said) == (None, {}, [], [])
+    assert not kept.save(Format("x", 2), {})
+    assert (kept.read("x"), kept.load(Format("x", 2), dict), kept.names(), kept.said) == (None, None, [], [])
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[1]", b"\xff", b"[" * 100_000])
 def test_a_damaged_file_is_not_remembered(content: bytes, tmp_path: Path) -> None:
     kept = Kept(tmp_path)
     kept.write("x", content)
-    assert kept.read_json("x") == kept.read_json("x") == {}
-    assert kept.said == [f"{tmp_path}/x is damaged, ignoring it"]
+    assert kept.load(Format("x", 2), dict) is kept.load(Format("x", 2), dict) is None
+    assert [line.partition(" (")[0] for line in kept.said] == [f"{tmp_path}/x is damaged"]
 
 
 def test_a_directory_that_cannot_be_used_is_one_warning(tmp_path: Path) -> None:

@@ -6,9 +6,11 @@ import asyncio
 import dataclasses
 import json
 import pickle
+from pathlib import Path
 
 import pytest
 
+from keepalive_py.aliases import fields, metrics, names
 from keepalive_py.cli import ctl, options
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.former_names import add_former_names
@@ -65,6 +67,14 @@ def start(tmp_path):
 @pytest.fixture
 def get(tmp_path):
     return lambda path: asyncio.to_thread(Client(str(tmp_path / "control")).get, path)
+
+
+def test_the_manual_lists_each_former_name():
+    text = (Path(__file__).parents[3] / "docs/upgrade.md").read_text().replace("`--", "`")
+    tables = [names.OPTIONS, names.COMMANDS, names.EVENT_KINDS, names.PYTHON_NAMES, metrics.METRICS]
+    tables += [*names.KEYWORDS.values(), *names.IGNORED_KEYWORDS.values(), *names.PYTHON_MEMBERS.values()]
+    tables += [shape.names for shape in vars(fields).values() if isinstance(shape, fields.Shape)]
+    assert [name for table in tables for name in table if f"`{name}`" not in text] == []
 
 
 def test_options():
