@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import TIMING, CheckConfig
+from keepalive_py.config.language.characters import misleading_characters, wide_encoding
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import (
     BadValue,
@@ -38,7 +39,7 @@ from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31 - 1
 # As strtol(3) with base 0: blanks, a sign, then a hexadecimal, octal or decimal number.
-NUMBER: Final = re.compile(rb"[ \t\v\f\r]*([-+]?)(?:0[xX]([0-9a-fA-F]+)|(0[0-7]*)|([1-9][0-9]*))")
+NUMBER: Final = re.compile(rb"\s*([-+]?)(?:0[xX]([0-9a-fA-F]+)|(0[0-7]*)|([1-9][0-9]*))")
 MAX_LINE_LENGTH: Final = 256  # a number with more digits is out of range anyway
 
 
@@ -133,13 +134,24 @@ class FileCheck(CheckConfig):
 
 
 def value_of(content: bytes) -> int:
-    """Return the number at the start of the first line, clamped to 32 bits; 0 if there is none."""
-    match = NUMBER.match(content[:MAX_LINE_LENGTH].partition(b"\n")[0])
+    """Return the number after any blanks and empty lines, clamped to 32 bits; 0 if there is none."""
+    match = NUMBER.match(content[:MAX_LINE_LENGTH])
     if match is None:
         return 0
     sign, hexadecimal, octal, decimal = match.groups()
     number = int(hexadecimal or octal or decimal, 16 if hexadecimal else 8 if octal else 10)
     return max(MIN_NUMBER, min(MAX_NUMBER, -number if sign == b"-" else number))
+
+
+def misreading(content: bytes) -> str:
+    """Return why `value_of`, like keepalived, does not find the number that an editor shows, or ""."""
+    if encoding := wide_encoding(content):
+        return f"is in {encoding}"
+    if not content.strip() or NUMBER.match(content):
+        return ""
+    for _, name in misleading_characters(content.decode("utf-8", "surrogateescape")):
+        return f"has the character {name}"
+    return "does not begin with a number"
 
 
 def file_verdict(check: FileCheck, value: int, server_weight: int) -> Verdict:

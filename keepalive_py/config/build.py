@@ -37,6 +37,7 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.registry import Language
 from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
+from keepalive_py.config.table_size import check_table_size
 from keepalive_py.config.vrrp_consistency import check_vrrp
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import parse_address
@@ -303,6 +304,7 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     config: Config = build_block(top)
     _warn_about_scripts(top, config, reading.known_next)
     _check_sync_groups(top, config)
+    top.diagnostics.extend(check_table_size(config))
     for diagnostic in check_vrrp(config):
         top.diagnostics.add(diagnostic)
     return config

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 
-from keepalive_py.checkers.file import MAX_LINE_LENGTH, value_of
+from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading, value_of
 from keepalive_py.config.blocks.track_file import TrackFile
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.track_file.inotify import GONE, OVERFLOW, Inotify, InotifyEvent
@@ -42,10 +42,11 @@ class WatchedFile:
     """A track_file. `value` is None until it was read; `entries` are the directory entries that its path
     depends on."""
 
-    __slots__ = ("entries", "file", "value")
+    __slots__ = ("entries", "file", "misreading", "value")
 
     def __init__(self, file: TrackFile) -> None:
         self.file = file
+        self.misreading = ""
         self.value: int | None = None
         self.entries: frozenset[DirectoryEntry] = frozenset()
 
@@ -126,10 +127,14 @@ class Watch:
             watched.entries = entries
             self._watch_directories(name, entries)
         try:
-            value = value_of(_read_start(watched.file.path))
+            content = _read_start(watched.file.path)
         except OSError as error:
             self._poll(name, f"{watched.file.path} cannot be read now: {os.strerror(error.errno or 0)}")
             return
+        value, why = value_of(content), misreading(content)
+        if why and why != watched.misreading:
+            self._on_error(name, f"{watched.file.path} {why}: it counts as {value}")
+        watched.misreading = why
         if value != watched.value:
             watched.value = value
             self._report(name, value)

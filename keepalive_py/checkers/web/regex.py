@@ -77,6 +77,8 @@ TOKEN: Final = re.compile(
     r"|.",
     re.DOTALL,
 )
+MAX_SIZE: Final = 200_000  # of a pattern with its repetitions written out, as `regex` compiles it
+ITEM: Final = r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}|\(\?#[^)]*\)|\[\^?\]?(?:\\.|[^]\\])*\]|\\.|."
 
 
 class UnusablePattern(ValueError):
@@ -133,6 +135,8 @@ def compile_pattern(pattern: str, options: frozenset[str]) -> Pattern:
         flags |= regex.ASCII
     try:
         text = translate(pattern, "dollar_endonly" in options)
+        if expanded_size(text) > MAX_SIZE:
+            raise UnusablePattern(f"its repetitions stand for more than {MAX_SIZE} characters")
         source: Any = text if characters else text.encode("utf-8", "surrogateescape")
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", FutureWarning)  # about syntax that PCRE2 does not have
@@ -140,6 +144,26 @@ def compile_pattern(pattern: str, options: frozenset[str]) -> Pattern:
     except (regex.error, OverflowError, RecursionError, ValueError) as error:
         raise UnusablePattern(str(error)) from None
     return Pattern(compiled, characters, "firstline" in options)
+
+
+def expanded_size(pattern: str) -> int:
+    """Estimate the length of a translated pattern with the minimum of each repetition written out."""
+    groups, last = [0], 1  # the sizes of the open groups, and of what a repetition would apply to
+    for item in re.finditer(ITEM, pattern):
+        if item[1] or item[0] == "+":
+            # The loop for further repetitions has one more copy.
+            copies = int("".join(item[1].split())) if item[1] else 1
+            groups[-1] += last * copies
+            last *= copies + 1
+        elif item[0] == "(":
+            groups.append(0)
+        elif item[0] == ")" and len(groups) > 1:
+            last = groups.pop() + 1
+            groups[-1] += last
+        elif not item[0].startswith("(?#"):
+            groups[-1] += 1
+            last = last if item[0].isspace() else 1  # the option `extended` skips blanks
+    return sum(groups)
 
 
 def translate(pattern: str, dollar_endonly: bool) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Origin, Span
 from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
 from keepalive_py.config.preprocess import preprocess_diagnostics
+from keepalive_py.config.preprocess.encoding import decode
 from keepalive_py.config.preprocess.includes import (
     MAX_ALTERNATIVES,
     Include,
@@ -111,10 +112,8 @@ class ConfigFiles:
     def _open(self, path: str, content: bytes, included_from: Span | None) -> None:
         self.paths.append(path)
         directory = join(self.directory, directory_of(path)) or "."
-        text = content.decode("utf-8", "surrogateescape")
         origin = Origin(path, included_from)
-        if text.startswith("\ufeff"):
-            self._diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
+        text = decode(content, origin, self._diagnostics)
         self._stack.append(OpenFile(origin, text, directory, self.include_level.checks))
 
     def close(self, file: OpenFile) -> None:

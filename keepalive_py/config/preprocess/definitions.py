@@ -108,6 +108,7 @@ class Definitions:
         """Resolves from left to right. `directory` is the value of `${_PWD}`."""
         position = count = 0
         troubles: list[ReferenceProblem] = []
+        used: dict[str, str] = {}
         while match := _REFERENCE.search(text.text, position):
             start, end = match.span()
             name, at = _name(match), text.cut(start, end)
@@ -123,8 +124,10 @@ class Definitions:
                 text = text.replace(start, end, definition.lines[0])
                 position = start
                 count += 1
+                used[name] = definition.lines[0]
                 if count > MAX_REFERENCES or len(text) > MAX_LINE_LENGTH:
-                    troubles.append(ReferenceProblem("endless-definition", name, at))
+                    code = "endless-definition" if _has_cycle(used) else "definition-too-long"
+                    troubles.append(ReferenceProblem(code, name, at))
                     return Expansion(text.cut(0, 0), True, None, tuple(troubles))
             elif end == len(text):
                 use = Use(name, definition.lines, at)
@@ -162,3 +165,15 @@ _PREDEFINED = ("_PWD", "_INSTANCE", "_RANDOM", "_ENV", "_HASH", "_BANG")
 def _name(match: re.Match[str]) -> str:
     name: str = match["braced"] or match["bare"]
     return name
+
+
+def _has_cycle(texts: Mapping[str, str]) -> bool:
+    from graphlib import CycleError, TopologicalSorter  # seldom needed
+
+    try:
+        TopologicalSorter(
+            {name: [*map(_name, _REFERENCE.finditer(text))] for name, text in texts.items()}
+        ).prepare()
+    except CycleError:
+        return True
+    return False

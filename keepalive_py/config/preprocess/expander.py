@@ -124,6 +124,10 @@ class Expander:
                 self._physical_lines.report_broken(
                     preprocess_diagnostics.endless_definition(problem.name, at), HEAVY
                 )
+            elif problem.code == "definition-too-long":
+                self._physical_lines.report_broken(
+                    preprocess_diagnostics.long_definition(problem.name, at), HEAVY
+                )
             elif at not in self._reported and len(self._reported) < MAX_PROBLEMS:
                 self._report_problem(problem, at)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.language.spelling import nearest
-from keepalive_py.config.preprocess.definitions import ReferenceProblem
+from keepalive_py.config.preprocess.definitions import MAX_LINE_LENGTH, MAX_REFERENCES, ReferenceProblem
 from keepalive_py.config.preprocess.includes import Missing
 from keepalive_py.config.preprocess.sequences import BadSequence
 
@@ -46,6 +46,22 @@ def nul_byte(subject: Span) -> Diagnostic:
 def byte_order_mark(subject: Span) -> Diagnostic:
     summary = "a byte order mark, which nobody sees, is part of the first word"
     return Diagnostic(Severity.NOTE, "byte-order-mark", summary, subject, notes=("save the file without it",))
+
+
+def wide_encoding(subject: Span, encoding: str) -> Diagnostic:
+    return _error("encoding", f"the file is in {encoding} and is not read", subject, "", "save it as UTF-8")
+
+
+def carriage_return(subject: Span) -> Diagnostic:
+    summary = "a carriage return (CR) does not end a line: what follows belongs to this one"
+    return Diagnostic(
+        Severity.ERROR, "carriage-return", summary, subject, notes=("save the file with LF or CRLF",)
+    )
+
+
+def misleading_character(subject: Span, name: str) -> Diagnostic:
+    note = 'only ASCII spaces and tabs separate words, and only " quotes them'
+    return _warning("misleading-character", f"{name} is read as a part of the word", subject, "", note)
 
 
 def not_text(subject: Span) -> Diagnostic:
@@ -103,6 +119,13 @@ def endless_definition(name: str, subject: Span) -> Diagnostic:
         "",
         "the line is ignored",
     )
+
+
+def long_definition(name: str, subject: Span) -> Diagnostic:
+    summary = (
+        f"with `{name}` the line has more than {MAX_LINE_LENGTH} characters or {MAX_REFERENCES} references"
+    )
+    return _error("definition-too-long", summary, subject, "", "the line is ignored")
 
 
 def comment_after_expansion(subject: Span) -> Diagnostic:

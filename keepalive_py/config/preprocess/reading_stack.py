@@ -98,7 +98,7 @@ class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
 
     @property
     def is_too_deep(self) -> bool:
-        return len(self) > MAX_NESTING
+        return len(self) > MAX_NESTING and len(self.files) + len(self.made) > MAX_NESTING
 
     def abandon_line(self) -> None:
         """Drop what stands for the current line of the file."""

@@ -5,10 +5,12 @@ A table has no health checks: the caller chooses those of the new configuration.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
+from keepalive_py.config.language.characters import misleading_characters
 from keepalive_py.config.language.diagnostics import Diagnostic, Origin, Severity, Span
 from keepalive_py.dataclasses import dataclass, field, replace
 
@@ -50,19 +52,24 @@ _TUNNELS = {"--tun-nocsum": "nocsum", "--tun-csum": "csum", "--tun-remcsum": "re
 def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnostic]]:
     """Services in the order of the text, and what of it was not understood (ipvsadm(8), --save)."""
     found: dict[str, Found] = {}
+    reals: dict[str, list[Real]] = {}
     trouble: list[Diagnostic] = []
     for number, line in enumerate(text.split("\n"), 1):
         try:
             words = shlex.split(line, comments=True)
-            if words:
-                name, entry = _service(words) if words[0] == "-A" else _with_real(words, found)
-                found[name] = entry
+            for _, character in misleading_characters(" ".join(words)):
+                raise ValueError(f"it has the character {character}")
+            if words[:1] == ["-A"]:
+                name, entry = _service(words)
+                found[name], reals[name] = entry, []
+            elif words:
+                reals[_service_of_real(words, found)].append(_real(words[3:]))
         except (ValueError, IndexError, StopIteration) as error:
             why = str(error) if isinstance(error, ValueError) else "a value is missing"
             summary = f"this is not understood: {line.strip()} ({why})"
             where = Span(Origin(file), number, 1, len(line) + 1)
             trouble.append(Diagnostic(Severity.ERROR, "not-ipvsadm", summary, subject=where))
-    return list(found.values()), trouble
+    return [replace(entry, reals=tuple(reals[name])) for name, entry in found.items()], trouble
 
 
 def _service(words: list[str]) -> tuple[str, Found]:
@@ -85,7 +92,7 @@ def _settings(entry: Found, options: list[str]) -> Found:
     for option in rest:
         match option:
             case "-s":
-                entry = replace(entry, scheduler=next(rest))
+                entry = replace(entry, scheduler=_name(next(rest)))
             case "-p":
                 entry = replace(entry, persistence=_number(next(rest)))
             case "-M":
@@ -93,9 +100,9 @@ def _settings(entry: Found, options: list[str]) -> Found:
             case "-o":
                 entry = replace(entry, flags=(*entry.flags, "ops"))
             case "-b":
-                entry = replace(entry, flags=(*entry.flags, *next(rest).split(",")))
+                entry = replace(entry, flags=(*entry.flags, *map(_name, next(rest).split(","))))
             case "--pe":
-                entry = replace(entry, engine=next(rest))
+                entry = replace(entry, engine=_name(next(rest)))
             case "-6":
                 continue
             case _:
@@ -103,7 +110,7 @@ def _settings(entry: Found, options: list[str]) -> Found:
     return entry
 
 
-def _with_real(words: list[str], services: dict[str, Found]) -> tuple[str, Found]:
+def _service_of_real(words: list[str], services: dict[str, Found]) -> str:
     if words[0] != "-a":
         raise ValueError(f"unknown command {words[0]}")
     kind, name, options = words[1], words[2], words[3:]
@@ -113,12 +120,11 @@ def _with_real(words: list[str], services: dict[str, Found]) -> tuple[str, Found
         name = f"{kind} {name}"
     if name not in services:
         raise ValueError("there is no such service above it")
-    entry = services[name]
-    return name, replace(entry, reals=(*entry.reals, _real(options)))
+    return name
 
 
 def _real(options: list[str]) -> Real:
-    address, port, method, weight, upper, lower = "", 0, "NAT", 1, 0, 0
+    address, port, method, weight, upper, lower = "", 0, "DR", 1, 0, 0
     tunnel: list[str] = []
     rest = iter(options)
     for option in rest:
@@ -133,9 +139,9 @@ def _real(options: list[str]) -> Real:
         elif option == "-y":
             lower = _number(next(rest))
         elif option == "--tun-type":
-            tunnel += ["type", next(rest)]
+            tunnel += ["type", _name(next(rest))]
         elif option == "--tun-port":
-            tunnel += ["port", next(rest)]
+            tunnel += ["port", str(_number(next(rest)))]
         elif option in _TUNNELS:
             tunnel.append(_TUNNELS[option])
         elif option != "-6":
@@ -148,12 +154,21 @@ def _real(options: list[str]) -> Real:
 
 def _endpoint(text: str) -> tuple[str, int]:
     """Raises ValueError."""
+    if "%" in text:  # Python takes any text as the zone of an IPv6 address
+        raise ValueError(f"{text} is no address")
     address, _, port = text.rpartition(":")
     if not address:
         return str(ip_address(text)), 0
     if _number(port) > 65535:
         raise ValueError(f"{port} is no port")
     return str(ip_address(address.strip("[]"))), _number(port)
+
+
+def _name(text: str) -> str:
+    """Refuse what would be more than a word in the configuration. Raises ValueError."""
+    if not re.fullmatch(r"[\w-]+", text):
+        raise ValueError(f"{text} is no name")
+    return text
 
 
 def _number(text: str) -> int:

@@ -17,14 +17,15 @@ import stat
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
+from keepalive_py.config.language.characters import clean_text, misleading_characters
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.dataclasses import dataclass
 
 MIN_TOKEN_LENGTH: Final = 20  # characters
 DIGEST_PREFIX: Final = "sha256:"
 ROLES: Final = {role.word: role for role in (Role.READER, Role.OPERATOR)}
-MAX_TOKENS: Final = 1000  # lines
-MAX_FILE_BYTES: Final = 1 << 20  # bytes
+MAX_TOKENS: Final = 10_000  # lines
+MAX_FILE_BYTES: Final = 4 << 20  # bytes
 
 
 class BadTokens(Exception):
@@ -62,14 +63,19 @@ def read_tokens(path: str) -> Tokens:
     """Raises BadTokens."""
     try:
         with open_private(path) as stream:
-            text = stream.read(MAX_FILE_BYTES).decode()
+            content = stream.read(MAX_FILE_BYTES + 1)
+        if len(content) > MAX_FILE_BYTES:
+            raise BadTokens(f"{path}: larger than {MAX_FILE_BYTES >> 20} MB")
+        text = clean_text(content)
     except OSError as error:
         raise BadTokens(f"{path}: {error.strerror}") from None
     except UnicodeDecodeError:
         raise BadTokens(f"{path}: not UTF-8 text") from None
     lines = [(number, line.split()) for number, line in enumerate(text.splitlines(), 1)]
     tokens = [parse_token(path, number, words) for number, words in lines if words and words[0][0] != "#"]
-    return Tokens(tokens[:MAX_TOKENS])
+    if len(tokens) > MAX_TOKENS:
+        raise BadTokens(f"{path}: {len(tokens)} tokens, the limit is {MAX_TOKENS}")
+    return Tokens(tokens)
 
 
 @contextlib.contextmanager
@@ -98,6 +104,8 @@ def check_private(path: str, status: os.stat_result) -> None:
 
 def parse_token(path: str, number: int, words: list[str]) -> Token:
     """Raises BadTokens."""
+    for _, character in misleading_characters(" ".join(words[1:])):
+        raise BadTokens(f"{path}:{number}: remove the character {character}")
     if len(words) != 3:
         raise BadTokens(f"{path}:{number}: expected NAME ROLE TOKEN, found {len(words)} words")
     name, role, token = words

@@ -29,7 +29,7 @@ INT32 = st.integers(MIN_NUMBER, MAX_NUMBER)
         (b"99999999999999999999", MAX_NUMBER),
         (b"-" + b"9" * 5000, MIN_NUMBER),
         (b"", 0),
-        (b"\n5\n", 0),
+        (b"\n5\n", 5),
         (b"up\n", 0),
         (b"\xff\x00", 0),
     ],

@@ -484,7 +484,7 @@ def test_text_that_grows_without_end_is_refused() -> None:
     reading = read(f"{doubling}$A60=x\ny ${{A0}}\nend")
 
     assert shape(reading) == ["end"]
-    assert codes(reading) == ["endless-definition"]
+    assert codes(reading) == ["definition-too-long"]
 
 
 # Includes

@@ -60,7 +60,7 @@ def test_no_file(tmp_path: Path) -> None:
 
 def test_bytes_that_are_no_text(tmp_path: Path) -> None:
     path = tmp_path / "tokens"
-    path.write_bytes(b"\xff\xfe operator x\n")
+    path.write_bytes(b"\xff\xff operator x\n")
     path.chmod(0o600)
     with pytest.raises(BadTokens, match="UTF-8"):
         read_tokens(str(path))

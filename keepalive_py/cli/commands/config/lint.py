@@ -13,6 +13,7 @@ from keepalive_py.cli.commands.config.check import FORMATS, file_arguments, form
 from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.keywords.forwarding import Tunnel, TunnelChecksum, TunnelType
+from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.lint import lint as find_doubtful
@@ -73,7 +74,8 @@ def run_import(args: argparse.Namespace) -> int:
 def _services(args: argparse.Namespace) -> tuple[list[Found], list[Diagnostic]]:
     if args.saved is None:
         return from_table(asyncio.run(_read(args.namespace))), []
-    return from_ipvsadm(read_input(args.saved), args.saved)
+    content = read_input(args.saved).encode("utf-8", "surrogateescape")
+    return from_ipvsadm(clean_text(content, "replace"), args.saved)
 
 
 async def _read(namespace: str | None) -> Table:

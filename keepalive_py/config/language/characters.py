@@ -1,0 +1,51 @@
+"""What editors and word processors put into a file without showing it. Pure."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import unicodedata
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["clean_text", "misleading_characters", "name_of", "wide_encoding"]
+
+QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\uff02\uff07"
+INVISIBLE: Final = ("Zs", "Zl", "Zp", "Cf", "Cc")  # categories of Unicode
+
+
+def wide_encoding(content: bytes) -> str:
+    """Return the encoding of text in UTF-16 or UTF-32, else ""."""
+    if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        return "UTF-32"
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "UTF-16"
+    zeros = [byte == 0 for byte in content[:4]]
+    return "UTF-16LE" if zeros == [False, True] * 2 else "UTF-16BE" if zeros == [True, False] * 2 else ""
+
+
+def clean_text(content: bytes, errors: str = "strict") -> str:
+    """Decode a file without its byte order mark, and with LF as line end. Raises UnicodeDecodeError."""
+    text = content.decode(wide_encoding(content) or "utf-8-sig", errors)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def misleading_characters(text: str) -> Iterator[tuple[int, str]]:
+    """Yield position and name of characters that look like a space, like nothing, or like a quote.
+
+    Between ASCII double quotes, typographic ones are taken as meant."""
+    for run in () if text.isascii() else re.finditer(r"[^\x00-\x7f]+", text):
+        characters = run[0]
+        if re.fullmatch("[\udc91-\udc94\udca0]+", characters):  # bytes of Windows-1252, not a part of GBK
+            characters = characters.encode("utf-8", "surrogateescape").decode("cp1252")
+        for index, character in enumerate(characters, run.start()):
+            is_quote = character in QUOTES and text.count('"', 0, index) % 2 == 0
+            if is_quote or unicodedata.category(character) in INVISIBLE:
+                yield index, name_of(character)
+
+
+def name_of(character: str) -> str:
+    name = {"\ufeff": "BYTE ORDER MARK", "\n": "LINE FEED", "\r": "CARRIAGE RETURN", "\t": "TAB"}.get(
+        character
+    )
+    return f"U+{ord(character):04X} {name or unicodedata.name(character, '')}".rstrip()

@@ -1,0 +1,52 @@
+"""The text of a configuration file, and what in it is not what it seems. Pure.
+
+The bytes are read as keepalived reads them, so that a file means the same to both.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import islice
+
+from keepalive_py.config.language.characters import misleading_characters, wide_encoding
+from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Origin, Span
+from keepalive_py.config.language.lexer import BLANKS, Text, uncomment
+from keepalive_py.config.preprocess import preprocess_diagnostics
+from keepalive_py.config.preprocess.physical_lines import MAX_BROKEN_LINES, MAX_LINE_LENGTH
+from keepalive_py.config.preprocess.reading_stack import split_lines
+
+__all__ = ["decode"]
+
+ASCII_WORDS = re.compile(r"[ \t\r$-\[\]-~]*(?:[#!]|$)")  # without quotes and escapes, up to a comment
+
+
+def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
+    if encoding := wide_encoding(content):
+        diagnostics.add(preprocess_diagnostics.wide_encoding(Span(origin, 1, 1, 2), encoding))
+        return ""
+    text = content.decode("utf-8", "surrogateescape")
+    if text.startswith("\ufeff"):
+        diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
+    if "\0" in text:  # not text at all, which the reader of lines reports
+        return text
+    if not text.isascii() or ("\r" in text and re.search("\r[^\r\n]", text)):
+        diagnostics.extend(islice(_problems(text, origin), MAX_BROKEN_LINES))
+    return text
+
+
+def _problems(text: str, origin: Origin) -> Iterator[Diagnostic]:
+    for number, line in enumerate(split_lines(text), 1):
+        if "\r" in line.strip(BLANKS):
+            column = line.index("\r") + 1
+            yield preprocess_diagnostics.carriage_return(Span(origin, number, column, column + 1))
+        elif (
+            len(line) <= MAX_LINE_LENGTH and not ASCII_WORDS.match(line) and any(misleading_characters(line))
+        ):
+            words, _ = uncomment(
+                Text.of_line(line.replace("\ufeff", " ", 1) if number == 1 and line[0] == "\ufeff" else line)
+            )
+            for index, name in islice(misleading_characters(words.text), 1):
+                yield preprocess_diagnostics.misleading_character(
+                    Span(origin, number, words.starts[index], words.ends[index]), name
+                )
