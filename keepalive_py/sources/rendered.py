@@ -3,16 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
-from keepalive_py.config.language.diagnostics import Diagnostic, Origin, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.tools.render import SourceLines
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
 
-__all__ = ["Rendered", "SourceLine"]
+__all__ = ["Rendered", "SourceLine", "TemplateError", "name_of"]
 
 SourceLine = tuple[str, int]  # a file and a line of it
+
+
+SUFFIXES: Final = (".j2", ".jinja2", ".jinja")
+
+
+class TemplateError(Exception):
+    """A mistake in the template or its values, with its position if known."""
+
+    def __init__(self, summary: str, file: str, line: int | None = None, column: int = 1) -> None:
+        super().__init__(summary)
+        self.summary = summary
+        self.file = file
+        self.line = line
+        self.column = column
+
+    def diagnostic(self) -> Diagnostic:
+        span = None if self.line is None else Span(Origin(self.file), self.line, self.column, self.column + 1)
+        summary = self.summary if span is not None or not self.file else f"{self.file}: {self.summary}"
+        return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
+
+
+def name_of(template: str) -> str:
+    """Return the path of the rendered text: beside the template, for relative includes."""
+    for suffix in SUFFIXES:
+        if template.endswith(suffix):
+            return template.removesuffix(suffix)
+    return f"{template}.rendered"
 
 
 @dataclass(slots=True)

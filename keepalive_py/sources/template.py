@@ -2,8 +2,8 @@
 
 A name that is not defined is an error, never an empty string. Templates run in Jinja2's sandbox:
 they see the values, `node` (the name that `@ID` lines are compared with), `registered` (real servers by the
-name of their pool in the cluster) and Jinja2's own filters, and can include templates from the directory of
-the first one, and no others.
+name of their pool in the cluster) and the filters of Jinja2 and of `quoting`, and can include templates
+from the directory of the first one, and no others.
 
 Diagnostics of the rendered text point to the line of the template. To find that line, the template
 is rendered a second time with a mark before every piece of output. Where the marks would change the
@@ -12,7 +12,6 @@ result (a template that compares its own output), diagnostics point to the rende
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import re
@@ -21,38 +20,22 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import jinja2
-import yaml
 from jinja2 import nodes
+from jinja2.loaders import split_template_path
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
-from keepalive_py.sources.files import content_of
+from keepalive_py.sources.quoting import FILTERS
 from keepalive_py.sources.registered import Pools
-from keepalive_py.sources.rendered import Rendered, SourceLine
+from keepalive_py.sources.rendered import Rendered, SourceLine, TemplateError, name_of
+from keepalive_py.sources.values import schema_of, text_of, values_of
 
 __all__ = ["TemplateError", "rendered"]
 
-SUFFIXES: Final = (".j2", ".jinja2", ".jinja")
 MAX_OUTPUT_LENGTH: Final = 64 * 1024 * 1024  # characters
 RENDER_TIMEOUT: Final = 20.0  # seconds for one rendering; more is a loop that does not end
+MAX_POWER_BITS: Final = 100_000
 BEGIN, END = "\ue000", "\ue001"  # around a mark; from the private use area, which texts do not use
 MARK: Final = re.compile(f"{BEGIN}([0-9]+),([0-9]+){END}")
-
-
-class TemplateError(Exception):
-    """A mistake in the template or its values, with its position if known."""
-
-    def __init__(self, summary: str, file: str, line: int | None = None, column: int = 1) -> None:
-        super().__init__(summary)
-        self.summary = summary
-        self.file = file
-        self.line = line
-        self.column = column
-
-    def diagnostic(self) -> Diagnostic:
-        span = None if self.line is None else Span(Origin(self.file), self.line, self.column, self.column + 1)
-        summary = self.summary if span is not None else f"{self.file}: {self.summary}"
-        return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
 
 
 def rendered(template: str, values: str | None, node: str, registered: Pools | None = None) -> Rendered:
@@ -60,7 +43,11 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     workshop = _Workshop(template)
     result = Rendered(name_of(template), files=(template,))
     try:
-        variables = {"registered": registered or Pools(), **values_of(values), "node": node}
+        variables = {
+            "registered": registered or Pools(),
+            **values_of(values, schema_of(template)),
+            "node": node,
+        }
         result.text = workshop.run(variables)
         result.places = workshop.places(variables, result.text)
         _judge_characters(result)
@@ -79,105 +66,6 @@ def _judge_characters(made: Rendered) -> None:
         file, number = (made.places[line] if line < len(made.places) else None) or (made.files[0], None)
         summary = f"makes U+{ord(made.text[error.start]):04X}, which is no character"
         raise TemplateError(summary, file, number) from None
-
-
-def name_of(template: str) -> str:
-    """Return the path of the rendered text: beside the template, for relative includes."""
-    for suffix in SUFFIXES:
-        if template.endswith(suffix):
-            return template.removesuffix(suffix)
-    return f"{template}.rendered"
-
-
-# Values
-
-
-def values_of(path: str | None) -> dict[str, Any]:
-    """Read a JSON (*.json) or YAML file. Raises TemplateError."""
-    if path is None:
-        return {}
-    text = _text_of(path)
-    values = _json(text, path) if path.endswith(".json") else _yaml(text, path)
-    if values is None:
-        return {}
-    if not isinstance(values, dict) or not all(isinstance(name, str) for name in values):
-        raise TemplateError("values must be names with their values", path, 1)
-    return values
-
-
-def _text_of(path: str) -> str:
-    try:
-        return content_of(path).decode("utf-8").replace("\r\n", "\n").replace("\r", "\n")
-    except (OSError, UnicodeDecodeError) as error:
-        raise TemplateError(_unread(error), path) from None
-
-
-def _unread(error: OSError | UnicodeDecodeError) -> str:
-    if isinstance(error, OSError):
-        return f"cannot be read: {error.strerror}"
-    return f"is not UTF-8 at byte {error.start}"
-
-
-def _json(text: str, path: str) -> Any:
-    def distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        names = [name for name, _ in pairs]
-        twice = next((name for at, name in enumerate(names) if name in names[:at]), None)
-        if twice is not None:
-            _yaml(text, path)  # its reader reports the line, and reads JSON too
-            raise TemplateError(f"`{twice}` is there twice", path)
-        return dict(pairs)
-
-    try:
-        return json.loads(text, object_pairs_hook=distinct)
-    except json.JSONDecodeError as error:
-        raise TemplateError(f"is not JSON: {error.msg}", path, error.lineno, error.colno) from None
-    except ValueError as error:  # an integer that is too long
-        raise TemplateError(f"is not JSON: {error}", path) from None
-    except RecursionError:
-        raise TemplateError("is nested too deeply", path) from None
-
-
-def _yaml(text: str, path: str) -> Any:
-    try:
-        return yaml.load(text, _Loader)  # noqa: S506  a safe loader
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        line, column = (mark.line + 1, mark.column + 1) if mark is not None else (None, 1)
-        said = error.problem or error.context
-        summary = f"{said}" if isinstance(error, _WrongValue) else f"is not YAML: {said}"
-        raise TemplateError(summary, path, line, column) from None
-    except yaml.YAMLError as error:
-        raise TemplateError(f"is not YAML: {error}", path) from None
-    except RecursionError:
-        raise TemplateError("is nested too deeply", path) from None
-
-
-class _WrongValue(yaml.constructor.ConstructorError):
-    """Valid YAML with a value that cannot be used."""
-
-
-class _Loader(yaml.SafeLoader):
-    """A name that is there twice is a mistake, not the last one."""
-
-    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        try:
-            return super().construct_object(node, deep)
-        except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
-            # Raised by the constructors for text that only looks like a date or a number.
-            kind = node.tag.rpartition(":")[2]
-            raise _WrongValue(None, None, f"this is no {kind}", node.start_mark) from None
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        seen: set[Any] = set()
-        for key, _ in node.value:
-            if isinstance(key, yaml.ScalarNode) and key.value != "<<":
-                if key.value in seen:
-                    raise _WrongValue(None, None, f"`{key.value}` is there twice", key.start_mark)
-                seen.add(key.value)
-        return super().construct_mapping(node, deep)
-
-
-# Rendering
 
 
 class _Workshop:
@@ -205,7 +93,7 @@ class _Workshop:
             raise TemplateError(error.message or "is no template", file, error.lineno) from None
         except RecursionError:
             raise TemplateError("is nested too deeply", self.template) from None
-        except TemplateError:
+        except (TemplateError, MemoryError):
             raise
         except Exception as error:  # whatever an expression of the template raises
             file, line = self.place_of(error)
@@ -226,7 +114,7 @@ class _Workshop:
         """Find the position in the template for each line of `text`; [] if it cannot be found."""
         try:
             marked = self.run(values, self.marked)
-        except TemplateError:
+        except (TemplateError, MemoryError):
             return []
         if MARK.sub("", marked) != text:
             return []
@@ -270,20 +158,17 @@ class _Loading(jinja2.FileSystemLoader):
         self.workshop = workshop
 
     def get_source(self, environment: jinja2.Environment, template: str) -> Any:
-        try:
-            source = super().get_source(environment, template)
-        except jinja2.TemplateNotFound:  # an OSError too
-            raise
-        except (OSError, UnicodeDecodeError) as error:
-            path = os.path.normpath(os.path.join(self.searchpath[0], template))
+        path = os.path.normpath(os.path.join(self.searchpath[0], *split_template_path(template)))
+        if not os.path.isfile(path):
+            raise jinja2.TemplateNotFound(template)
+        if path not in self.workshop.files:
             self.workshop.files.append(path)
-            raise TemplateError(_unread(error), path) from None
-        if source[1] not in self.workshop.files:
-            self.workshop.files.append(source[1])
-        return source
+        return text_of(path), path, None
 
 
 class _Environment(ImmutableSandboxedEnvironment):
+    intercepted_binops = frozenset({"**"})
+
     def __init__(self, workshop: _Workshop) -> None:
         super().__init__(
             loader=_Loading(workshop),
@@ -293,6 +178,7 @@ class _Environment(ImmutableSandboxedEnvironment):
             keep_trailing_newline=True,
             cache_size=0,
         )
+        self.filters.update(FILTERS)
         self.end = math.inf  # when rendering is given up, in seconds of `time.monotonic`
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
@@ -304,6 +190,15 @@ class _Environment(ImmutableSandboxedEnvironment):
             turn = nodes.Call(nodes.EnvironmentAttribute("turn"), [], [], None, None)
             each.body.insert(0, nodes.ExprStmt(turn, lineno=each.lineno))
         return tree
+
+    def call_binop(self, context: Any, operator: str, left: Any, right: Any) -> Any:
+        if (
+            isinstance(left, int)
+            and isinstance(right, int)
+            and (left.bit_length() - 1) * right > MAX_POWER_BITS
+        ):
+            raise jinja2.TemplateRuntimeError(f"makes a number of more than {MAX_POWER_BITS} bits")
+        return super().call_binop(context, operator, left, right)
 
     def turn(self) -> None:
         if time.monotonic() > self.end:

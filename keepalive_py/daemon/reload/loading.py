@@ -115,12 +115,10 @@ def source_of(options: Options) -> Source:
     """Return the files, or the template with its values."""
     if options.template is None:
         return FileSystem()
-    from keepalive_py.cluster.saved_pools import read_registered
-    from keepalive_py.sources.template import rendered  # imports Jinja2 and PyYAML, which takes a while
+    from keepalive_py.daemon.reload.rendering import render_limited
     from keepalive_py.system.state_directory import state_directory  # which imports the log
 
-    registered = read_registered(state_directory(options, read_only=True))
-    return rendered(options.template, options.values, node_of(options), registered)
+    return render_limited(options.template, options.values, node_of(options), state_directory(options).path)
 
 
 def main_of(options: Options, source: Source) -> str:

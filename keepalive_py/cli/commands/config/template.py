@@ -11,8 +11,8 @@ from keepalive_py.cli.input_files import BUNDLED_TEMPLATES, find_template
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
+from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.sources.template import rendered
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -38,7 +38,7 @@ def run(args: argparse.Namespace) -> int:
     if args.template is None:
         raise KeepaliveError("-t TEMPLATE is missing; --list shows the available ones")
     template, values = find_template(args.template), args.values and find_template(args.values)
-    result = rendered(template, values, args.node)
+    result = render_limited(template, values, args.node)
     if result.error is not None:
         print_diagnostics([result.error], sys.stderr)
         return 1

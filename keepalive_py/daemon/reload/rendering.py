@@ -1,0 +1,111 @@
+"""Render a template in a child process. Only there can time and memory be limited: a single operation of
+Jinja2 or PyYAML, such as `9 ** (9 ** 9)`, can take any amount of both.
+
+Request and reply are JSON. The child is the installed version, which may be newer than the daemon.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import signal
+import subprocess
+import sys
+from typing import Any, Final
+
+from keepalive_py.sources.rendered import Rendered, TemplateError, name_of
+from keepalive_py.system.subprocesses import run_blocking
+
+__all__ = ["render_limited"]
+
+MEGABYTE: Final = 1 << 20
+CPU_SECONDS: Final = 21  # a loop ends a second earlier by itself, and names its line
+MEMORY: Final = 400 * MEGABYTE
+SECONDS_PER_MEGABYTE, MEMORY_PER_BYTE = 20, 200  # more for large files of values, which PyYAML needs
+MAX_SLOWDOWN: Final = 20  # of a busy host
+EXIT_MEMORY: Final = 3
+CHILD: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as child; child.main()"
+
+
+def render_limited(template: str, values: str | None, node: str, state_directory: str = "") -> Rendered:
+    """Mistakes of the operator are in `error` of the result. Blocks."""
+    files = (template, *([values] if values else []))
+    size = os.path.getsize(values) if values and os.path.isfile(values) else 0
+    seconds, memory = CPU_SECONDS + SECONDS_PER_MEGABYTE * size // MEGABYTE, MEMORY + MEMORY_PER_BYTE * size
+    request = {
+        "template": template, "values": values, "node": node, "state_directory": state_directory,
+        "directory": "/" if all(map(os.path.isabs, files)) else os.getcwd(),
+        "seconds": seconds, "memory": memory,
+    }  # fmt: skip
+    command = [sys.executable, "-Xutf8", "-c", CHILD, json.dumps(request), *map(os.path.abspath, sys.path)]
+    try:
+        child = run_blocking(command, seconds * MAX_SLOWDOWN)
+    except OSError as error:
+        why = f"cannot be rendered: {error.strerror}"
+    except subprocess.TimeoutExpired as error:
+        why = f"was not rendered within {error.timeout:g} s"
+    else:
+        if child.returncode == 0:
+            return _decode(template, json.loads(child.stdout))
+        why = {
+            -signal.SIGPROF: f"takes more than {seconds} s of CPU time",
+            EXIT_MEMORY: f"needs more than {memory // MEGABYTE} MB of memory",
+        }.get(
+            child.returncode,
+            f"cannot be rendered (status {child.returncode}): {''.join(child.stderr.splitlines()[-1:])}",
+        )
+    return Rendered(name_of(template), files=files, error=TemplateError(why, template).diagnostic())
+
+
+def main() -> None:
+    from keepalive_py.sources.template import rendered  # the daemon itself needs neither Jinja2 nor PyYAML
+
+    request, registered = json.loads(sys.argv[1]), None
+    output, sys.stdout = sys.stdout, sys.stderr
+    os.chdir(request["directory"])
+    if request["state_directory"]:
+        from keepalive_py.cluster.saved_pools import read_registered
+        from keepalive_py.system.state_directory import StateDirectory
+
+        registered = read_registered(StateDirectory(request["state_directory"], read_only=True))
+    present, hard = resource.getrlimit(resource.RLIMIT_AS)
+    if present == resource.RLIM_INFINITY or present > request["memory"]:
+        resource.setrlimit(resource.RLIMIT_AS, (request["memory"], hard))
+    signal.setitimer(signal.ITIMER_PROF, request["seconds"])  # its signal ends the process
+    try:
+        output.write(
+            json.dumps(_encode(rendered(request["template"], request["values"], request["node"], registered)))
+        )
+        output.flush()
+    except MemoryError:
+        os._exit(EXIT_MEMORY)
+
+
+def _encode(result: Rendered) -> dict[str, Any]:
+    """Many lines have the same place, so each is sent once."""
+    places = {place: index for index, place in enumerate(dict.fromkeys(result.places))}
+    error = None
+    if result.error is not None:
+        span = result.error.subject
+        error = [result.error.summary, *([span.file, span.line, span.column] if span else [""])]
+    lines = [places[place] for place in result.places]
+    return {
+        "text": result.text,
+        "files": result.files,
+        "error": error,
+        "places": list(places),
+        "lines": lines,
+    }
+
+
+def _decode(template: str, reply: dict[str, Any]) -> Rendered:
+    places = [place and tuple(place) for place in reply["places"]]
+    error = reply["error"] and TemplateError(*reply["error"]).diagnostic()
+    return Rendered(
+        name_of(template),
+        reply["text"],
+        tuple(reply["files"]),
+        error,
+        [places[index] for index in reply["lines"]],
+    )

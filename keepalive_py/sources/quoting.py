@@ -1,0 +1,60 @@
+"""Filters of templates that keep text from becoming syntax. Each raises ValueError if it cannot. Pure."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+from typing import Final
+
+from keepalive_py.config.language.characters import name_of
+
+__all__ = ["FILTERS", "conf_word", "one_line"]
+
+MAX_BYTES: Final = 990  # with its keyword it has to fit a line of keepalived.conf
+UNIT_WORD: Final = r"[\w@+=:,./-]+"
+
+
+def one_line(value: object) -> str:
+    """Return text for a comment."""
+    text = str(value)
+    if not text.isprintable():
+        raise ValueError(
+            f"has the character {name_of(next(each for each in text if not each.isprintable()))}"
+        )
+    if len(text.encode()) > MAX_BYTES:
+        raise ValueError(f"is longer than {MAX_BYTES} bytes")
+    return text
+
+
+def conf_word(value: object) -> str:
+    """Return one word of keepalived.conf. Its double quotes have no escapes, and do not stop references."""
+    text = one_line(value)
+    if syntax := re.search(r'["\\]|\$[{_]|~(SEQ|LST)', text):
+        raise ValueError(
+            f"has `{syntax[0]}`, which keepalived.conf cannot quote (a URL can have %XX instead)"
+        )
+    return f'"{text}"' if not text or re.search("[ #!{}]", text) else text
+
+
+def shell_word(value: object) -> str:
+    return shlex.quote(one_line(value))
+
+
+def unit_word(value: object) -> str:
+    """Return one argument of a command line in a unit (systemd.service(5))."""
+    text = one_line(value)
+    if re.fullmatch(UNIT_WORD, text):
+        return text
+    return '"' + re.sub("[%$]", r"\g<0>\g<0>", re.sub(r'["\\]', r"\\\g<0>", text)) + '"'
+
+
+def unit_option(value: object) -> str:
+    """As `unit_word`, but `--option argument` stays two words."""
+    text = one_line(value)
+    return text if re.fullmatch(rf"(-\w|--[\w-]+)( {UNIT_WORD})+", text) else unit_word(text)
+
+
+FILTERS: Final[dict[str, Callable[[object], str]]] = {
+    function.__name__: function for function in (one_line, conf_word, shell_word, unit_word, unit_option)
+}

@@ -1,0 +1,178 @@
+"""Read the values of a template from YAML or JSON. All functions raise TemplateError."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections import Counter
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from keepalive_py.config.language.characters import clean_text, misleading_characters
+from keepalive_py.sources.files import content_of
+from keepalive_py.sources.rendered import TemplateError
+from keepalive_py.sources.values_schema import KeyPath, WrongValue, checked, keys_of
+
+__all__ = ["schema_of", "text_of", "values_of"]
+
+SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
+BUNDLED: Final = Path(__file__).parent / "templates"
+
+
+def schema_of(template: str) -> dict[str, Any] | None:
+    """Return the schema that a template declares."""
+    text = text_of(template) if os.path.isfile(template) else ""
+    if (match := SCHEMA.search(text)) is None:
+        return None
+    lines_before = text.count("\n", 0, match.start())
+    schema = _yaml("\n" * lines_before + match[1], template, yaml.BaseLoader)
+    if not isinstance(schema, dict):
+        raise TemplateError("a schema must be names with their types", template, lines_before + 1)
+    return schema
+
+
+def values_of(path: str | None, schema: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Read a JSON (*.json) or YAML file."""
+    if path is None:
+        return {}
+    text = text_of(path)
+    try:
+        values = _parse(text, path, _Loader if schema is None else _TextLoader)
+        if schema is None:
+            return values
+        others = {key: values.pop(key) for key in _other_keys(values, schema, text)}
+        return {**others, **checked(values, schema)}
+    except WrongValue as error:
+        raise TemplateError(str(error), path, *_position(text, error.path)) from None
+    except TemplateError as error:
+        if path.endswith(".toml"):
+            raise TemplateError("values must be YAML or JSON, not TOML", path) from None
+        for number, line in enumerate(text.split("\n"), 1):
+            for _, name in misleading_characters(line.partition("#")[0]):
+                summary = f"{error.summary}; line {number} has the character {name}"
+                raise TemplateError(summary, path, error.line, error.column) from None
+        raise
+
+
+def _parse(text: str, path: str, loader: type[Any]) -> dict[str, Any]:
+    values = _json(text, path) if path.endswith(".json") else _yaml(text, path, loader)
+    if values in (None, ""):
+        return {}
+    if not isinstance(values, dict) or not all(isinstance(name, str) for name in values):
+        raise TemplateError("values must be names with their values, in YAML or JSON", path, 1)
+    return values
+
+
+def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> set[str]:
+    """Return the keys at the top that are meant for another bundled template, or that hold YAML anchors."""
+    unknown = values.keys() - keys_of(schema).keys()
+    if not unknown:
+        return set()
+    shared = {key for file in BUNDLED.glob("*.j2") for key in keys_of(schema_of(str(file)) or {})}
+    for key, value in getattr(_nodes(text), "value", ()):
+        if re.search(r"(^|[\s\[,])&\w", text[value.start_mark.index : value.end_mark.index]):
+            shared.add(key.value)
+    return unknown & shared
+
+
+def _nodes(text: str) -> Any:
+    """Return the tree with positions, or None. JSON without tabs is YAML."""
+    try:
+        return yaml.compose(text.replace("\t", " "), yaml.BaseLoader)
+    except (yaml.YAMLError, RecursionError):
+        return None
+
+
+def _position(text: str, path: KeyPath) -> tuple[int, int]:
+    """Return line and column of a key, or of the nearest one around it."""
+    place = node = _nodes(text)
+    for part in path:
+        if isinstance(node, yaml.SequenceNode) and isinstance(part, int):
+            place = node = node.value[part]
+        elif isinstance(node, yaml.MappingNode):
+            place, node = next((pair for pair in node.value if pair[0].value == part), (place, None))
+    return (place.start_mark.line + 1, place.start_mark.column + 1) if place else (1, 1)
+
+
+def text_of(path: str) -> str:
+    try:
+        return clean_text(content_of(path))
+    except (OSError, UnicodeDecodeError) as error:
+        raise TemplateError(_unread(error), path) from None
+
+
+def _unread(error: OSError | UnicodeDecodeError) -> str:
+    if isinstance(error, OSError):
+        return f"cannot be read: {error.strerror}"
+    return f"is not {error.encoding.upper()} at byte {error.start}"
+
+
+def _json(text: str, path: str) -> Any:
+    def distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        counts = Counter(name for name, _ in pairs)
+        twice = next((name for name, count in counts.items() if count > 1), None)
+        if twice is not None:
+            _yaml(text, path, _Loader)  # its reader reports the line, and reads JSON too
+            raise TemplateError(f"`{twice}` is there twice", path)
+        return dict(pairs)
+
+    try:
+        return json.loads(text, object_pairs_hook=distinct)
+    except json.JSONDecodeError as error:
+        raise TemplateError(f"is not JSON: {error.msg}", path, error.lineno, error.colno) from None
+    except ValueError as error:  # an integer that is too long
+        raise TemplateError(f"is not JSON: {error}", path) from None
+    except RecursionError:
+        raise TemplateError("is nested too deeply", path) from None
+
+
+def _yaml(text: str, path: str, loader: type[Any]) -> Any:
+    try:
+        return yaml.load(text, loader)  # noqa: S506  a safe loader
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        line, column = (mark.line + 1, mark.column + 1) if mark is not None else (None, 1)
+        said = error.problem or error.context
+        summary = f"{said}" if isinstance(error, _WrongValue) else f"is not YAML: {said}"
+        raise TemplateError(summary, path, line, column) from None
+    except yaml.YAMLError as error:
+        raise TemplateError(f"is not YAML: {error}", path) from None
+    except RecursionError:
+        raise TemplateError("is nested too deeply", path) from None
+
+
+class _WrongValue(yaml.constructor.ConstructorError):
+    """Valid YAML with a value that cannot be used."""
+
+
+class _Loader(yaml.SafeLoader):
+    """A name that is there twice is a mistake, not the last one."""
+
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        try:
+            return super().construct_object(node, deep)
+        except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+            # Raised by the constructors for text that only looks like a date or a number.
+            kind = node.tag.rpartition(":")[2]
+            raise _WrongValue(None, None, f"this is no {kind}", node.start_mark) from None
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        seen: set[Any] = set()
+        for key, _ in node.value:
+            if isinstance(key, yaml.ScalarNode) and key.value != "<<":
+                if key.value in seen:
+                    raise _WrongValue(None, None, f"`{key.value}` is there twice", key.start_mark)
+                seen.add(key.value)
+        return super().construct_mapping(node, deep)
+
+
+class _TextLoader(_Loader):
+    """Leaves each scalar as it was written, except for `null`, `~` and the merge key."""
+
+    def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
+        if kind is yaml.ScalarNode and value not in ("null", "~", "<<"):
+            return self.DEFAULT_SCALAR_TAG
+        return super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]

@@ -1,0 +1,144 @@
+"""Check the values of a template against the schema in its comment `{# values schema: ... #}`.
+
+A schema is YAML in the shape of the values. `key?` may be left out, `ANY` stands for each key, a list has the
+schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or a literal word. Scalars
+arrive as the text that was written, so the schema decides their type, and not the rules of YAML.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from ipaddress import ip_address, ip_network
+from typing import Any, Final
+
+from keepalive_py.config.language.characters import misleading_characters
+from keepalive_py.config.language.spelling import nearest
+from keepalive_py.sources.quoting import conf_word, one_line
+
+__all__ = ["KeyPath", "WrongValue", "checked", "keys_of"]
+
+KeyPath = tuple[str | int, ...]
+
+OWN_PREFIX: Final = "x-"  # of keys that are not checked
+BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+
+
+class WrongValue(Exception):
+    def __init__(self, path: KeyPath, problem: str) -> None:
+        name = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path)
+        super().__init__(f"`{name[1:200]}` {problem}")
+        self.path = path
+
+
+def _matching(pattern: str) -> Callable[[str], str | None]:
+    return lambda text: text if re.fullmatch(pattern, text, re.ASCII) else None
+
+
+def _number(most: int, fraction: str = "") -> Callable[[str], float | None]:
+    def parse(text: str) -> float | None:
+        if not re.fullmatch(f"[0-9]+{fraction}", text) or float(text) > most:
+            return None
+        return float(text) if "." in text else int(text)
+
+    return parse
+
+
+def _parsed_by(parse: Callable[[str], object]) -> Callable[[str], str | None]:
+    def check(text: str) -> str | None:
+        try:
+            parse(text)
+        except ValueError:
+            return None
+        return None if "%" in text else text  # Python takes any text as the zone of an IPv6 address
+
+    return check
+
+
+FRACTION: Final = r"(\.[0-9]+)?"
+INTERFACE: Final = r"\w[\w.-]{0,14}"
+# The description of each type, and what returns its value or None.
+TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
+    "text": ("a line of text", str),
+    "word": ("a word", lambda text: conf_word(text) and text),
+    "name": ("a name of letters and digits", _matching(r"\w[\w-]*")),
+    "interface": ("the name of an interface", _matching(INTERFACE)),
+    "boolean": ("true or false", lambda text: BOOLEANS.get(text.lower())),
+    "integer": ("a whole number", _number(2**31 - 1)),
+    "port": ("a port from 0 to 65535", _number(65535)),
+    "seconds": ("a number of seconds", _number(2**31 - 1, FRACTION)),
+    "percent": ("a number from 0 to 100", lambda text: _number(100, FRACTION)(text.removesuffix("%"))),
+    "address": ("an IP address", _parsed_by(ip_address)),
+    "network": ("a network such as 10.0.0.0/8", _parsed_by(lambda text: ip_network(text, strict=False))),
+    "range": (
+        "addresses such as 10.0.0.1-10.0.0.4",
+        _matching(rf"[0-9a-fA-F]*[.:][0-9a-fA-F.:/-]+( {INTERFACE})?"),
+    ),
+    "codes": ("status codes such as 200-299 301", _matching(r"\d{3}([ -]\d{3})*")),
+    "tunnel": ("TUN with options", _matching(r"TUN( \w+)+")),
+}
+
+
+def keys_of(schema: dict[str, Any]) -> dict[str, Any]:
+    return {key.removesuffix("?"): inner for key, inner in schema.items()}
+
+
+def checked(value: Any, schema: Any, path: KeyPath = ()) -> Any:
+    """Return the value with the types of the schema. Raises WrongValue."""
+    if value is None or value == "":
+        raise WrongValue(path, "is empty")
+    if isinstance(schema, dict):
+        return _mapping(value, schema, path)
+    if isinstance(schema, list) and schema:
+        if not isinstance(value, list):
+            raise WrongValue(path, "must be a list, such as [a, b]")
+        return [checked(entry, schema[0], (*path, index)) for index, entry in enumerate(value)]
+    return _scalar(value, [word.strip() for word in str(schema).split("|")], path)
+
+
+def _mapping(value: Any, schema: dict[str, Any], path: KeyPath) -> dict[str, Any]:
+    known = keys_of(schema)
+    if not isinstance(value, dict):
+        raise WrongValue(path, f"must have keys with values: {', '.join(known)}")
+    result = {}
+    for key, inner in ((str(key), inner) for key, inner in value.items()):
+        _refuse_misleading(key, (*path, key))
+        if inner is None and f"{key}?" in schema:
+            continue  # `null` says that it is left out
+        if key in known or "ANY" in known:
+            result[key] = checked(inner, known.get(key, known.get("ANY")), (*path, key))
+        elif key.startswith(OWN_PREFIX):
+            result[key] = inner
+        else:
+            close = nearest(key.lower(), known)
+            hint = f"did you mean `{close}`?" if close else f"the keys are {', '.join(known)}"
+            raise WrongValue(
+                (*path, key), f"is not known: {'a space must follow the colon' if ':' in key else hint}"
+            )
+    for key in schema:
+        if key in known and key != "ANY" and key not in result:
+            raise WrongValue((*path, key), "is missing")
+    return result
+
+
+def _scalar(value: Any, alternatives: list[str], path: KeyPath) -> Any:
+    if isinstance(value, bool) and "boolean" in alternatives:
+        return value
+    if isinstance(value, str | int | float) and not isinstance(value, bool):
+        try:
+            text = one_line(value)
+            if "text" not in alternatives:
+                _refuse_misleading(text, path)
+            for name in alternatives:
+                if (parsed := TYPES[name][1](text) if name in TYPES else {name: name}.get(text)) is not None:
+                    return parsed
+        except ValueError as error:
+            raise WrongValue(path, str(error)) from None
+    expected = " or ".join(TYPES[name][0] if name in TYPES else name for name in alternatives)
+    found = "a list" if isinstance(value, list) else "keys" if isinstance(value, dict) else f"`{value}`"
+    raise WrongValue(path, f"must be {expected}, not {found}")
+
+
+def _refuse_misleading(text: str, path: KeyPath) -> None:
+    for _, name in misleading_characters(text):
+        raise WrongValue(path, f"has the character {name}")
