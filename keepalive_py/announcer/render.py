@@ -7,6 +7,7 @@ undefined name in a template is an error.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 from collections.abc import Sequence
@@ -18,9 +19,11 @@ import jinja2
 
 from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.aliases.python import add_members
+from keepalive_py.announcer.bird_names import protocol_names
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE, session_replication_of
+from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import ConfigError
@@ -67,9 +70,10 @@ def render(
     environment = jinja2.Environment(
         undefined=jinja2.StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
+    environment.filters["bird_names"] = protocol_names
     try:
-        return environment.from_string(path.read_text(encoding="utf-8")).render(values(config, block, switch))
-    except jinja2.TemplateError as error:
+        return environment.from_string(clean_text(path.read_bytes())).render(values(config, block, switch))
+    except (jinja2.TemplateError, ValueError) as error:
         raise ConfigError(f"{path}: {error}") from None
 
 
@@ -162,6 +166,9 @@ def check(block: BgpAnnouncer) -> None:
         raise ConfigError("bgp_announcer has no local_as")
     if not block.peers:
         raise ConfigError("bgp_announcer has no peer")
+    for name in (block.interface, block.drain_interface, *(uplink.interface for uplink in block.uplinks)):
+        if not re.fullmatch(r"[\w.:@+-]+", name):
+            raise ConfigError(f"a routing daemon would take a part of the interface name `{name}` for syntax")
     missing = [peer.name for peer in block.peers if not peer.remote_as]
     if missing:
         raise ConfigError(f"peer {missing[0]} has no remote_as")

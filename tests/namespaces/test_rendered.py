@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
+import tempfile
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 
+from keepalive_py.announcer.bird_names import KEYWORDS
 from keepalive_py.announcer.render import Switch
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
+from keepalive_py.errors import ConfigError
 from keepalive_py.lab.cluster import rendered
 from keepalive_py.lab.routing import PROCESSES
 
@@ -89,3 +95,28 @@ def test_the_check_finds_a_mistake(kind: str, tmp_path: Path) -> None:
     assert spoilt != text
     with pytest.raises(AssertionError):
         check(kind, spoilt, tmp_path)
+
+
+@settings(max_examples=40, deadline=None)
+@example("tor-1")
+@example("10.0.1.1")
+@example("primary")
+@example("vips")
+@example("ab" * 16)
+@given(st.sampled_from(KEYWORDS.split()) | st.text("aB1_.:-' ;{é", min_size=1, max_size=5))
+def test_bird_takes_the_name_of_a_peer_or_it_is_refused(name):
+    text = f"{HEAD}{FOUR}}}\n".replace("tor1", f'"{name}"')
+    if set(name) & set("' ;{é"):
+        with pytest.raises(ConfigError, match="a name in BIRD"):
+            rendered(text, "bird")
+        return
+    result = rendered(text, "bird")
+    assert re.search(f"protocol bgp '?(peer_)?{re.escape(name)}'? ", result)
+    with tempfile.TemporaryDirectory() as directory:
+        check("bird", result, Path(directory))
+
+
+@pytest.mark.parametrize("name", ["a b", "kav*", "a;b"])
+def test_an_interface_that_would_be_syntax_is_refused(name):
+    with pytest.raises(ConfigError, match="interface name"):
+        rendered(f'{HEAD}{FOUR}interface "{name}"\n}}\n', "frr")

@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from keepalive_py.announcer.bird_names import symbol
 from keepalive_py.announcer.routing.client import (
     REPLY_TIMEOUT,
     Exports,
@@ -43,7 +44,7 @@ class Client(RoutingDaemonClient):
         return await parse_in_thread("BIRD", lambda: list(parse_sessions(protocols, dict(parse_bfd(bfd)))))
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
-        replies = await self.query(*(f"show route export {session.name}" for session in sessions))
+        replies = await self.query(*(f"show route export {symbol(session.name)}" for session in sessions))
         return await parse_in_thread("BIRD", parse_exports, sessions, replies)
 
     async def query(self, *commands: str) -> list[list[Line]]:
