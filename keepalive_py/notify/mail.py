@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import email.header
 import email.utils
 import time
 from collections.abc import Callable
@@ -173,14 +174,33 @@ def content(settings: MailSettings, message: MailMessage) -> bytes:
     """Return headers and body, with doubled dots and the final dot (RFC 5321 section 4.5.2)."""
     headers = [
         f"Date: {email.utils.formatdate(message.time or time.time(), localtime=True)}",
-        f"From: {one_line(settings.sender or '')}",
-        f"Subject: {one_line(message.subject)}",
+        f"From: {mailbox(settings.sender or '')}",
+        f"Subject: {header_text(message.subject)}",
         "X-Mailer: Keepalived",
-        f"To: {one_line(', '.join(settings.to))}",
+        f"To: {', '.join(map(mailbox, settings.to))}",
     ]
+    if not message.body.isascii():
+        headers += [
+            "MIME-Version: 1.0",
+            "Content-Type: text/plain; charset=utf-8",
+            "Content-Transfer-Encoding: 8bit",
+        ]
     lines = [*headers, "", *message.body.splitlines(), ""]  # keepalived ends with a blank line
     doubled = ["." + line if line.startswith(".") else line for line in lines]
     return "".join(f"{line}\r\n" for line in [*doubled, "."]).encode("utf-8", "replace")
+
+
+def header_text(text: str) -> str:
+    """Encode text by RFC 2047 unless a reader would show it as it is."""
+    text = one_line(text).encode("utf-8", "replace").decode()
+    if text.isascii() and text.isprintable() and "=?" not in text:
+        return text
+    return email.header.Header(text, "utf-8", header_name="Subject").encode(linesep="\r\n")
+
+
+def mailbox(text: str) -> str:
+    name, address = email.utils.parseaddr(one_line(text))
+    return one_line(text) if name.isascii() else f"{header_text(name)} <{address}>"
 
 
 def bare_address(text: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import email.policy
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from ipaddress import ip_address
@@ -202,3 +203,12 @@ def test_a_subject_cannot_add_a_header_and_a_dot_cannot_end_the_mail() -> None:
     text = mail.content(MailSettings(to=("a@b",)), MailMessage("x\r\nBcc: evil@b", ".\n.x")).decode()
     assert "\r\nSubject: x Bcc: evil@b\r\n" in text
     assert text.endswith("\r\n\r\n..\r\n..x\r\n\r\n.\r\n")
+
+
+@pytest.mark.parametrize("subject", ["[负载均衡] " * 20 + "DOWN", "=?utf-8?q?UP?="])
+def test_a_reader_shows_text_as_it_was_written(subject: str) -> None:
+    content = mail.content(MailSettings(to=('"Zürich, ops" <a@b>',)), MailMessage(subject, "größer"))
+    message = email.message_from_bytes(content, policy=email.policy.default)
+    assert content.partition(b"\r\n\r\n")[0].isascii()
+    assert (message["Subject"], message["To"].addresses[0].display_name) == (subject, "Zürich, ops")
+    assert message.get_content().startswith("größer")
