@@ -208,7 +208,7 @@ class Observation:
             self.wait(lambda: "Reload complete" in self.log.read_text())
             self.command("cluster config put --reason first --json")
             self.wait((self.state / "cluster_version.json").exists)
-            shutil.copy(self.state / "vrrp.json", self.directory)  # a drain empties it
+            self.as_master = {path.name: path.read_bytes() for path in self.state.glob("vrrp*.json")}
         if self.full:
             self.wait(lambda: self.ask("GET /v1/status", keep=False)["announcer"]["vips"] == {"announced": 2})
             client = self.stack.enter_context(socket.socket())  # a session to show
@@ -239,7 +239,8 @@ class Observation:
         stored = self.directory / "stored"
         shutil.copytree(self.state, stored / "state", ignore=shutil.ignore_patterns(".*", "*.sock"))
         if self.etcd:
-            shutil.copy(self.directory / "vrrp.json", stored / "state")
+            for name, content in self.as_master.items():  # the drain has emptied them
+                (stored / "state" / name).write_bytes(content)
             lines = self.etcd.control("get", "--prefix", "/").stdout.splitlines()
             (stored / "etcd.json").write_text(
                 json.dumps(dict(zip(lines[::2], lines[1::2], strict=True)), indent=1) + "\n"

@@ -167,7 +167,7 @@ def test_what_the_host_has_counts_as_with_keepalived(case: Case, written: Write)
 def test_a_notify_script_of_vrrp_without_its_user_does_not_count(written: Write) -> None:
     lines = "interface eth0\n virtual_router_id 1\n virtual_ipaddress {\n 10.0.0.9\n }\n"
     text = f"vrrp_instance V {{\n {lines} notify_master /bin/true nosuch\n}}\n{GOOD}"
-    assert main(["-t", "-f", written(text)]) == 0
+    assert main(["-t", "-f", written("global_defs {\n dynamic_interfaces\n}\n" + text)]) == 0
 
 
 def test_a_script_group_that_does_not_exist_is_named(

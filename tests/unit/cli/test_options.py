@@ -49,7 +49,7 @@ def test_words_left_over_are_mentioned_and_options_after_them_still_count() -> N
     [
         (["--bogus"], "Unknown option --bogus"),
         (["--vrr"], "Unknown option --vrr: did you mean --vrrp?"),
-        (["--roll-back"], "Unknown option --roll-back: did you mean --rollback?"),
+        (["--rolback"], "Unknown option --rolback: did you mean --rollback?"),
         (["--state-direc"], "Unknown option --state-direc: did you mean --state-directory?"),
         (["-nZ"], "Unknown option -Z"),
         (["-p"], "Missing parameter for option -p"),

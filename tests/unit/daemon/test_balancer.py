@@ -291,7 +291,8 @@ async def test_after_a_reload_nobody_keeps_what_was_configured(start: Start) -> 
     old = rig.balancer.running.config.virtual_servers[0]
     await rig.reload(config_of(virtual_server(B, C)))
     gc.collect()
-    assert sys.getrefcount(old) == 2, gc.get_referrers(old)
+    alone = object()  # Python 3.14 does not count the reference of the argument
+    assert sys.getrefcount(old) == sys.getrefcount(alone), gc.get_referrers(old)
 
 
 async def test_verdicts_of_removed_checks_do_nothing(start: Start) -> None:

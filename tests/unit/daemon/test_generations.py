@@ -97,3 +97,11 @@ def test_without_a_directory_nothing_is_kept() -> None:
     nowhere = Generations(StateDirectory(""))
     assert nowhere.add(capture("a"), 0.0, 1, 2) is None
     assert (nowhere.all(), nowhere.pin(), nowhere.texts(1)) == ([], None, None)
+
+
+def test_the_generation_of_a_rollback_is_not_forgotten(kept: Generations) -> None:
+    for text in "abc":
+        kept.add(capture(text), 1.0, 1, 1)
+    kept.set_pin(Pin(1, capture("c").digest))
+    kept.add(capture("a"), 2.0, 1, 1, "generation 1")
+    assert kept.texts(1) == capture("a")

@@ -44,7 +44,9 @@ def test_a_new_error_may_not_and_an_old_one_may_stay(read: Callable[[str], Loade
 
 
 def test_with_strict_no_error_may(read: Callable[[str], LoadedConfig]) -> None:
-    assert why(read(GOOD + ERROR), read(GOOD + ERROR), strict=True) == "1 error(s)"
+    reason = why(read(GOOD + ERROR), read(GOOD + ERROR), strict=True)
+    assert reason.startswith("1 error(s) with --strict")
+    assert "`lb_shed` is not a keyword" in reason
 
 
 def test_nothing_may_not_follow(read: Callable[[str], LoadedConfig]) -> None:

@@ -114,7 +114,7 @@ def test_a_template_that_does_not_end(endless: str, write: Write, monkeypatch: p
 
 
 def test_mistakes_in_json(write: Write) -> None:
-    trouble = made(write, "x", '{"a": 1,\n}', "v.json").error
+    trouble = made(write, "x", '{"a": 1,\nb}', "v.json").error
     assert trouble is not None
     assert trouble.subject is not None
     assert (trouble.subject.file.endswith("v.json"), trouble.subject.line) == (True, 2)

@@ -28,9 +28,11 @@ from keepalive_py.daemon.overrides import store
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.dataplane.service_ownership import owned_before
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import address_ownership
 from keepalive_py.node.drains import Drains
 from keepalive_py.sessions.replication.members import ClusterMembers
+from keepalive_py.system import upgrade
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored_files import unreadable_files
 from keepalive_py.vrrp import handover
@@ -208,6 +210,13 @@ async def test_each_value_of_etcd_is_read(release, state):
     assert parsed(nodes.Nodes(), "nodes/", "lvs1")["replication_address"] == "10.2.0.1"
     assert '"weight": 4' in parsed(registrations.Registrations(state, print), "servers/", "pool/10.2.0.60:80")
     assert saved == {}
+
+
+def test_a_newer_handover_is_refused(monkeypatch):
+    upgrade.check_handover()  # the first releases name no version
+    monkeypatch.setenv(upgrade.HANDOVER.name, '{"format_version": 99}')
+    with pytest.raises(KeepaliveError, match="newer version"):
+        upgrade.check_handover()
 
 
 def test_no_module_goes_around_the_formats():
