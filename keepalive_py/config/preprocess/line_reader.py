@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
+from operator import itemgetter
 
 from keepalive_py.config.language.diagnostics import Diagnostics
 from keepalive_py.config.language.lexer import (
@@ -120,9 +121,7 @@ class LineReader:
     def _read_file(self, file: OpenFile) -> Iterator[LogicalLine]:
         """Read to the end of the file, or until something stands above it on the stack."""
         plain, stack, origin = PLAIN.match, self._stack, file.origin
-        for number, line in file.lines:
-            if not line:
-                continue
+        for number, line in filter(itemgetter(1), file.lines):  # without empty lines
             if len(line) < _MAX_PLAIN_LENGTH and "include" not in line and (match := plain(line)):
                 end = match.end()
                 if end == len(line) or (line[end] in "#!" and "\0" not in line):

@@ -28,7 +28,8 @@ def split_lines(text: str) -> list[str]:
         chunk = text[start:end].split("\n")
         lines += map(dict[str, str]().setdefault, chunk, chunk)
         start = end + 1
-    return lines + text[start:].split("\n")
+    lines += text[start:].split("\n")
+    return lines
 
 
 class OpenFile:
