@@ -26,7 +26,8 @@ def split_lines(text: str) -> list[str]:
     start = 0
     while (end := text.find("\n", start + CHUNK_SIZE)) >= 0:
         chunk = text[start:end].split("\n")
-        lines += map(dict[str, str]().setdefault, chunk, chunk)
+        is_shared = len(chunk) > CHUNK_SIZE // 2  # Python shares texts of up to one character by itself
+        lines += chunk if is_shared else map(dict[str, str]().setdefault, chunk, chunk)
         start = end + 1
     lines += text[start:].split("\n")
     return lines
