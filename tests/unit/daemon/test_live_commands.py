@@ -6,6 +6,7 @@ import asyncio
 import errno
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -39,6 +40,8 @@ async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
     control = ControlSocket(rig.runtime.backend, log.warning, log.internal_error)
     path = str(tmp_path / "control.sock")
     control.open(path)
+    # Commands that wait for the daemon must leave it threads.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(32))
 
     async def run(*words: str) -> tuple[int, str]:
         capsys.readouterr()
