@@ -6,7 +6,9 @@ import argparse
 import contextlib
 import http.client
 import json
+import math
 import socket
+import struct
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -41,8 +43,14 @@ class UnixConnection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        # Only a blocking connect(2) waits while the backlog is full; with Python's timeout it fails at once.
+        seconds = math.ceil(self.timeout or 0)
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", seconds, 0))
+        try:
+            self.sock.connect(self.path)
+        except BlockingIOError:
+            raise TimeoutError from None
         self.sock.settimeout(self.timeout)
-        self.sock.connect(self.path)
 
 
 class Client:
