@@ -1,0 +1,103 @@
+"""A node of a release and one of this checkout share a cluster. Values that a node cannot read do no harm."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from functools import partial
+
+import pytest
+from lab.cluster_nodes import SERVERS, cluster_block
+from releases import CLUSTER_RELEASES
+from releases.installation import Installation
+from until import until
+
+from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.cluster.registrations import SERVER
+from keepalive_py.lab.waiting import equal
+
+TIMEOUT = 60.0  # s
+PREFIX = "/keepalive_py/web/"
+
+
+def wait(read, expected):
+    equal(read, expected, within=TIMEOUT, what="the other node")
+
+
+def weights(client):
+    return [server["effective_weight"] for server in client.get("/v1/servers")["servers"]]
+
+
+def operate(one, other, file, weight):
+    """Change everything on one node that the other has to follow."""
+    wait(lambda: sorted(other.get("/v1/cluster")["nodes"]), ["new", "old"])
+    file.write_text(SERVERS.replace("weight 1", f"weight {weight}"))
+    one.post("/v1/cluster/versions")
+    wait(partial(weights, other), [weight, weight])
+    (override,) = one.post("/v1/overrides", action="drain", server="10.0.0.1", seconds=3600)["overrides"]
+    wait(partial(weights, other), [0, weight])
+    assert other.get("/v1/overrides")["overrides"][0]["expires_at"] == override["expires_at"]
+    one.delete("/v1/overrides", server="10.0.0.1")
+    wait(partial(weights, other), [weight, weight])
+
+
+@pytest.mark.parametrize("release", CLUSTER_RELEASES)
+async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
+    files = {name: tmp_path / f"{name}.conf" for name in ("old", "new")}
+    more = {name: f"config_file {file}\nsettle_time 0\n" for name, file in files.items()}
+    for file in files.values():
+        file.write_text(SERVERS)
+    (tmp_path / "main.conf").write_text(f"include {files['old']}\n" + cluster_block(etcd, "old", more["old"]))
+    program = Installation(tmp_path / "venv", release).bin / "keepalive-py"
+    words = "-nlG -f main.conf -p p -c c --dataplane memory --control control --state-directory state"
+    process = await asyncio.to_thread(subprocess.Popen, [program, *words.split()], cwd=tmp_path)
+    try:
+        node = await nodes.start("new", f"include {files['new']}\n", more["new"])
+        old, new = Client(str(tmp_path / "control")), Client(str(node.directory / "control.sock"))
+        await asyncio.to_thread(wait, (tmp_path / "control").exists, True)
+        await asyncio.to_thread(operate, old, new, files["old"], 2)
+        await asyncio.to_thread(operate, new, old, files["new"], 3)
+
+        etcd.control("put", f"{PREFIX}servers/web/10.0.0.9:80", SERVER.encode({"weight": 4}))
+        await until((tmp_path / "state/registered/web.conf").exists)
+        assert "weight 4" in (tmp_path / "state/registered/web.conf").read_text()
+        await node.membership.begin_outage("drained", "root", "", 0, force=False)
+        await asyncio.to_thread(
+            wait, lambda: (old.get("/v1/cluster")["maintenance"] or {}).get("node"), "new"
+        )
+        await node.membership.end_outage()
+        await asyncio.to_thread(wait, lambda: old.get("/v1/cluster")["maintenance"], None)
+        process.terminate()
+        await until(lambda: (node.membership.status()["maintenance"] or {}).get("node") == "old")
+        assert list(node.membership.unreadable_keys()) == []
+    finally:
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.parametrize("value", ['{"format_version": 2}', '{"act'])
+async def test_an_unreadable_value_is_kept_and_reported(value, nodes, etcd, tmp_path):
+    (tmp_path / "shared.conf").write_text("#\n")
+    node = await nodes.start("lvs1", more=f"config_file {tmp_path}/shared.conf\n")
+    client = Client(str(node.directory / "control.sock"))
+    names = ("overrides/10.0.0.1", "nodes/lvs2", "maintenance", "configuration", "servers/web/10.0.0.9:80")
+
+    def reported():
+        problems = [each.as_json() for each in node.membership.unreadable_keys()]
+        return {each["where"] for each in problems if each["kind"] == "stored_data_unreadable"}
+
+    def steps():
+        client.post("/v1/overrides", action="drain", server="10.0.0.1")
+        for name in names:
+            etcd.control("put", PREFIX + name, value)
+        wait(reported, {PREFIX + name for name in names})
+        assert weights(client) == [0, 1]
+        assert "maintenance lock" in client.get("/v1/cluster")["stop_obstacle"]
+        with pytest.raises(RequestRejected, match="the newest version is"):
+            client.post("/v1/cluster/versions")
+        for name in names:
+            assert etcd.control("del", "--prev-kv", PREFIX + name).stdout.splitlines()[-1] == value
+        wait(reported, set())
+        assert weights(client) == [1, 1]
+
+    await asyncio.to_thread(steps)
