@@ -9,10 +9,11 @@ up most of the 50. Therefore it is shorter while the thread runs.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from keepalive_py.bfd.speaker import Report, Speaker
@@ -25,6 +26,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 __all__ = ["SpeakerThread"]
 
 STOP_TIMEOUT: Final = 2.0  # seconds
+NICE: Final = -20  # that of a VRRP process that starts, which must not keep this thread waiting
 
 
 class SpeakerThread:
@@ -93,6 +95,8 @@ class SpeakerThread:
         self._thread.start()
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
+        with suppress(OSError):  # Linux has a nice value for each thread (setpriority(2))
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)
         self._speaker.attach(loop)
         loop.run_forever()
         loop.close()
