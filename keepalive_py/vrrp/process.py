@@ -45,6 +45,7 @@ class VrrpProcess:
         self.channel = channel
         self.kernel = LinuxKernel(state_directory)
         self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), self.kernel)
+        self.interfaces.adopt(self.kernel.record.inherited(self.kernel.table))
         self.speaker: Speaker = Speaker(self.interfaces, self._notify)
         self.spare = SpareNotifier()
         self.watch = MainWatch(self._on_silence)

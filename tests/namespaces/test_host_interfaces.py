@@ -18,8 +18,10 @@ from keepalive_py.config.blocks.vrrp.interface_lines import ExtraGratuitous, Vir
 from keepalive_py.config.blocks.vrrp.routes import RouteLine
 from keepalive_py.config.blocks.vrrp.rules import RuleLine
 from keepalive_py.dataclasses import replace
+from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.net import Family
 from keepalive_py.vrrp.actions import InstanceStateLost, LinkChanged
+from keepalive_py.vrrp.process import VrrpProcess
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
@@ -474,4 +476,13 @@ def test_an_address_that_the_kernel_refuses_is_a_fault_until_it_would_accept_it(
     assert host.interfaces.fault_of(master) == "cannot add 2001:db8::100/64 on eth0: Permission denied"
     host.space.sysctl("net.ipv6.conf.eth0.disable_ipv6", 0)
     host.wait(lambda: not host.interfaces.fault_of(master))
+    assert host.addresses() == ["10.0.0.1/24"]
+
+
+def test_an_address_that_an_earlier_version_took_over_from_keepalived_is_ours(host):
+    host.space.ip("addr add 10.0.0.100/24 dev eth0")
+    Ownership(str(host.directory), "vrrp-inherited.json").claim([(ip_address("10.0.0.100"), "eth0")])
+    host.space.run(host.interfaces.close(keep=True))
+    host.interfaces = host.space.call(VrrpProcess, None, str(host.directory)).interfaces
+    host.configure(instance("10.0.0.101/24"))
     assert host.addresses() == ["10.0.0.1/24"]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.interface_table import Changes
+from keepalive_py.kernel.interface_table import Changes, Place
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import (
@@ -205,10 +205,14 @@ class HostInterfaces:
         held, refused = self.writer.addresses.held, self.writer.addresses.refused
         return {**self.writer.claims.export(), "held": export_places(held), "refused": export_places(refused)}
 
+    def adopt(self, places: Collection[Place]) -> None:
+        """Take these addresses for ours, also without our mark."""
+        self.writer.addresses.held.update(dict.fromkeys(places))
+
     def resume(self, saved: Mapping[str, Any]) -> None:
         """Continue with the result of `export`."""
         self.writer.inherit(parse_claims(saved))
-        self.writer.addresses.held.update(dict.fromkeys(parse_places(saved["held"])))
+        self.adopt(parse_places(saved["held"]))
         # The first pass tries these again, and learns the real error.
         self.writer.addresses.refused.update(dict.fromkeys(parse_places(saved["refused"]), errno.EAGAIN))
 

@@ -12,7 +12,7 @@ from typing import Final
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership, boot_id
 from keepalive_py.kernel.codecs.rtnetlink import encode_link_setting
-from keepalive_py.kernel.interface_table import InterfaceTable
+from keepalive_py.kernel.interface_table import InterfaceTable, Place
 from keepalive_py.kernel.links import execute_messages
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 from keepalive_py.system import log, stored_files
@@ -22,6 +22,7 @@ from keepalive_py.vrrp.interface.wanted import Claims, parse_claims
 
 FILE: Final = Format("vrrp-host.json", 2)
 ADDRESS_FILE: Final = "vrrp.json"  # earlier versions have their addresses there, with links by name
+INHERITED_FILE: Final = "vrrp-inherited.json"  # and there those from keepalived, which have no mark
 MAX_DISK_WAIT: Final = 0.5  # s
 SYSCTLS: Final = Path("/proc/sys/net")
 
@@ -35,21 +36,21 @@ class HostRecord:
         self._directory = directory
         self._disk = ThreadPoolExecutor(1, "record")
         self._earlier = Ownership(directory, ADDRESS_FILE)
+        self._inherited = Ownership(directory, INHERITED_FILE)
 
     def load(self, table: InterfaceTable) -> Claims:
         """Read the record of this boot."""
         try:
             self.originals, self.claims = stored_files.load(self._directory, FILE, _parse) or ({}, Claims())
             self._earlier.load()
+            self._inherited.load()
         except OSError as error:
             log.warning(f"Cannot read what VRRP has changed before: {error}; some of it may stay")
-        earlier = frozenset(
-            place
-            for place, entry in table.places.items()
-            if self._earlier.owns(entry.address, table.names.get(entry.ifindex, ""))
-        )
-        self.claims = self.claims.join(Claims(addresses=earlier))
+        self.claims = self.claims.join(Claims(addresses=_present(self._earlier, table)))
         return self.claims
+
+    def inherited(self, table: InterfaceTable) -> frozenset[Place]:
+        return _present(self._inherited, table)
 
     def save(self) -> None:
         """Write the record before the host is changed. A disk that hangs does not hold the change back."""
@@ -62,6 +63,7 @@ class HostRecord:
         try:
             stored_files.save(self._directory, FILE, record)
             self._earlier.replace_all({})
+            self._inherited.replace_all({})
         except OSError as error:
             log.warn_ratelimited(f"Cannot save the list of settings that VRRP changed: {error}")
 
@@ -84,6 +86,14 @@ class HostRecord:
             _write_sysctl(name, self.originals.pop(name))
         if restored:
             self.save()
+
+
+def _present(record: Ownership, table: InterfaceTable) -> frozenset[Place]:
+    return frozenset(
+        place
+        for place, entry in table.places.items()
+        if record.owns(entry.address, table.names.get(entry.ifindex, ""))
+    )
 
 
 def _parse(record: Json) -> tuple[dict[str, str], Claims]:
