@@ -41,6 +41,7 @@ class Writer:
         self.layout = Layout(self.plan, {}, {})
         self.addresses = AddressWriter(kernel)
         self.routes = RouteWriter(kernel)
+        self._saved = Claims()  # a predecessor can hand over claims that it has not saved
         self._on_event = on_event
         self._source_address = source_address
         self._laid_out_for: object = None
@@ -120,8 +121,9 @@ class Writer:
             self.faults = self._find_faults(layout)
 
     async def _save(self, claims: Claims) -> None:
-        if claims != self.claims:
-            self.claims = claims
+        self.claims = claims
+        if claims != self._saved:
+            self._saved = claims
             await self.kernel.save(claims)
 
     async def _write_links(self) -> None:

@@ -96,3 +96,7 @@ def test_the_simulation_finds(put_in, monkeypatch):
     with pytest.raises(Violation) as found:
         simulate(EVENTS)
     print(str(found.value).splitlines()[0])
+
+
+def test_claims_that_an_upgrade_hands_over_survive_a_crash():
+    simulate(500, first_seed=444)
