@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable, Mapping
+from typing import Final
 
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 
-__all__ = ["Problem", "Severity"]
+__all__ = ["Problem", "Severity", "merged"]
+
+MAX_OF_A_KIND: Final = 10
 
 
 class Severity(enum.Enum):
@@ -41,3 +45,35 @@ class Problem:
             "evidence": self.evidence,
             "remedy": self.remedy,
         }
+
+    @classmethod
+    def from_json(cls, row: Mapping[str, str]) -> Problem:
+        """Read what `as_json` of any version wrote. An unknown severity is a warning."""
+        kind, what, where, evidence, remedy = (
+            str(row.get(name, "")) for name in ("kind", "what", "where", "evidence", "remedy")
+        )
+        is_critical = row.get("severity") == Severity.CRITICAL.value
+        return cls(
+            kind, what, where, evidence, remedy, Severity.CRITICAL if is_critical else Severity.WARNING
+        )
+
+
+def merged(problems: Iterable[Problem]) -> list[Problem]:
+    """Return one problem for all that differ only in place and evidence, and at most MAX_OF_A_KIND of each
+    kind: one mistake can concern ten thousand services."""
+    places: dict[tuple[str, str, str, Severity], tuple[Problem, set[str]]] = {}
+    for problem in problems:
+        cause = (problem.kind, problem.what, problem.remedy, problem.severity)
+        places.setdefault(cause, (problem, set()))[1].add(problem.where)
+    kept: dict[str, list[tuple[Problem, set[str]]]] = {}
+    for first, wheres in places.values():
+        of_kind = kept.setdefault(first.kind, [])
+        if len(of_kind) < MAX_OF_A_KIND:
+            of_kind.append((first, wheres))
+        else:
+            of_kind[-1][1].update(wheres)
+    return [
+        replace(first, where=f"{first.where} and {len(wheres) - 1} more") if len(wheres) > 1 else first
+        for of_kind in kept.values()
+        for first, wheres in of_kind
+    ]

@@ -12,6 +12,22 @@ groups:
           summary: "{{ $labels.instance }} does not respond"
           description: "Its IPVS table still balances, but failed servers stay in it."
 
+      - alert: CriticalProblem
+        expr: keepalive_problem{severity="critical"} > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}"
+          description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
+
+      - alert: Problem
+        expr: keepalive_problem{severity="warning"} > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}"
+          description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
+
       - alert: ServiceWithoutQuorum
         expr: keepalive_service_quorum_up == 0 unless keepalive_service_suspended == 1
         for: 1m

@@ -4,6 +4,28 @@ rule_files: [alerts.yml]
 evaluation_interval: 30s
 
 tests:
+  - name: a critical problem pages, a warning opens a ticket later
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_problem{instance="lb1", kind="forwarding_off", severity="critical"}', values: "1x20"}
+      - {series: 'keepalive_problem{instance="lb1", kind="half_open", severity="warning"}', values: "2x20"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CriticalProblem
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, kind: forwarding_off}
+            exp_annotations:
+              summary: "lb1 has the problem forwarding_off"
+              description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
+      - {eval_time: 2m, alertname: Problem}
+      - eval_time: 16m
+        alertname: Problem
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: lb1, kind: half_open}
+            exp_annotations:
+              summary: "lb1 has the problem half_open"
+              description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
+
   - name: a service without quorum pages, a suspended one does not
     interval: 30s
     input_series:

@@ -36,6 +36,7 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
+from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system import log, stored_files
 from keepalive_py.system.tasks import cancel_and_wait
 
@@ -132,6 +133,10 @@ class Announcer(Component):
     def status(self) -> dict[str, Any]:
         return {} if self.task is None else self.task.status
 
+    def problems(self) -> Iterator[Problem]:
+        if self.task is not None:
+            yield from self.task.problems()
+
     async def release(self, *, keep_table: bool) -> None:
         if self.task is not None and not self.task.keeps_announcing(keep_table):
             await self.task.withdraw_except(())
@@ -227,6 +232,19 @@ class AnnouncerTask:
 
     def wake(self) -> None:
         self._wake.set()
+
+    def problems(self) -> Iterator[Problem]:
+        for name, uplink in self.uplinks.status().items():
+            if uplink["state"] != "up":
+                what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
+                yield Problem("uplink_not_up", what, f"uplink {name}", uplink["detail"], remedy)
+        what, remedy = "the routing daemon exports an address wrongly", "check its state and export filter"
+        mismatches = self.routing.status()["export_mismatches"]
+        yield from merged(Problem("export_mismatch", what, text, remedy=remedy) for text in mismatches)
+        if self.addresses.error:
+            what = "the virtual addresses are not on the interfaces of their states"
+            remedy = "mend the cause; the update is repeated"
+            yield Problem("address_update_failed", what, "", self.addresses.error, remedy, Severity.CRITICAL)
 
     def _on_kernel_change(self) -> None:
         self._listener.drain()

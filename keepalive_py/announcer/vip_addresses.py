@@ -47,6 +47,7 @@ class VipAddresses:
         delete_before_add: bool,
     ) -> None:
         self.needs_update = True
+        self.error = ""  # of the last update
         self._kernel = kernel
         self._reporter = reporter
         self._drift = drift
@@ -78,7 +79,7 @@ class VipAddresses:
                 self._log_restored(await self._kernel.run(self._placement.restore_interfaces))
             self._log_outcome(await self._kernel.run(self._placement.place, positions, repair=repair))
         except (KeepaliveError, OSError) as error:
-            self.needs_update = True
+            self.needs_update, self.error = True, str(error)
             self._reporter.warn_once(f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._kernel.run(self._placement.prepare)
@@ -106,6 +107,7 @@ class VipAddresses:
         self._drifted = frozenset(outcome.left)
         for address, name in outcome.foreign:
             self._reporter.warn_once(f"VIP {address} on {name} is not managed by keepalive-py, ignoring it")
+        self.error = next(iter(outcome.refused), "")
         for text in outcome.refused:
             self.needs_update = True
             self._reporter.warn_once(f"Address update failed: {text}; retrying")

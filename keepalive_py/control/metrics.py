@@ -12,11 +12,13 @@ Format: https://prometheus.io/docs/instrumenting/exposition_formats/, version 0.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, Final
 
 from keepalive_py.aliases.metrics import CHECK_LABELS, with_former_families
+from keepalive_py.problem import Severity
 
 Json = Mapping[str, Any]
 
@@ -28,6 +30,8 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "build_info": (GAUGE, "Always 1; the label has the version."),
     "process_start_time_seconds": (GAUGE, "Start time of the process since unix epoch in seconds."),
     "process_resident_memory_bytes": (GAUGE, "Resident memory size in bytes."),
+    "problems": (GAUGE, "Problems that `keepalive-ctl status` lists, by severity."),
+    "problem": (GAUGE, "The same by kind and severity; absent if there is none."),
     "reloads_total": (COUNTER, "Configurations applied by a reload."),
     "transitions_total": (COUNTER, "Changes of state, by kind and reason."),
     "notify_scripts_total": (COUNTER, "Notify scripts started."),
@@ -194,6 +198,7 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
         out.add("webhook_waiting", hook["waiting"], labelled(webhook=name))
     for reason, count in sorted(state["bfd_packets_dropped"].items()):
         out.add("bfd_packets_dropped_total", count, labelled(reason=reason))
+    problem_metrics(out, state["problems"])
     table_metrics(out, state["table"])
     probe_metrics(out, state["probes"])
     if state["announcer"]:
@@ -208,6 +213,15 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
         out.add("cluster_nodes", len(state["cluster"]["nodes"]))
         out.add("cluster_disagreements", len(state["cluster"]["disagreements"]))
     module_metrics(out, state["modules"].values())
+
+
+def problem_metrics(out: Exposition, problems: Iterable[Json]) -> None:
+    counts = Counter((problem["kind"], problem["severity"]) for problem in problems)
+    for severity in Severity:
+        total = sum(count for (_, each), count in counts.items() if each == severity.value)
+        out.add("problems", total, labelled(severity=severity.value))
+    for (kind, word), count in sorted(counts.items()):
+        out.add("problem", count, labelled(kind=kind, severity=word))
 
 
 def config_metrics(out: Exposition, state: Json) -> None:

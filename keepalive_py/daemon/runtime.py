@@ -36,6 +36,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status.dump_files import DumpFiles
+from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.status.snapshot import SnapshotContext
 from keepalive_py.daemon.stored_data import StoredData
 from keepalive_py.daemon.table_claim import TableClaim
@@ -163,6 +164,7 @@ class DaemonRuntime:
             *create_components(
                 balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
             ),
+            BalancerProblems(balancer, self.reloader),
             watch,
             StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.

@@ -15,7 +15,7 @@ const tiles = {};
 export function makeTiles() {
   for (const [name, title] of Object.entries({
     services: "Services with quorum", servers: "Real servers up", connections: "Active connections",
-    vips: "Addresses announced", uplinks: "Uplinks up", table: "Kernel table",
+    vips: "Addresses announced", vrrp: "VRRP master", uplinks: "Uplinks up", table: "Kernel table",
   })) {
     const value = h("span"), small = h("small"), note = h("div", { class: "note" });
     const tile = h("div", { class: "tile" }, h("h3", {}, title), h("div", { class: "value" }, value, small), note);
@@ -57,7 +57,8 @@ export function showTiles() {
   tile("connections", short(store.total.at(-1)), "", "");
   draw(tiles.connections.curve, store.total);
   showAnnounced(announcer);
-  showTable(summary.table);
+  showRouters(store.vrrp, announcer);
+  showTable(summary.table, summary.problems || []);
 }
 
 function showAnnounced(announcer) {
@@ -76,9 +77,23 @@ function showAnnounced(announcer) {
   else tile("uplinks", up, `of ${uplinks.length}`, Object.keys(announcer.uplinks).join(", "), up === 0 ? "bad" : up < uplinks.length ? "warn" : "");
 }
 
-function showTable(table) {
+/** Show the tile of VRRP. It takes the place of that of BGP if there is no announcer. */
+function showRouters(instances, announcer) {
+  const number = (state) => instances.filter((each) => each.state === state).length;
+  const others = ["BACKUP", "FAULT"].filter(number).map((state) => `${number(state)} ${state.toLowerCase()}`);
+  const note = store.summary.drains?.includes(NODE) ? "the node is drained" : others.join(", ");
+  tile("vrrp", count(number("MASTER")), `of ${count(instances.length)}`, note, number("FAULT") ? "warn" : "");
+  tiles.vrrp.tile.hidden = !instances.length;
+  tiles.vips.tile.hidden = instances.length > 0 && !announcer?.vips;
+  $("tiles").classList.toggle("seven", !tiles.vrrp.tile.hidden && !tiles.vips.tile.hidden);
+}
+
+function showTable(table, problems) {
   const repaired = table.policy === "repair" && table.in_sync;
-  if (table.refused_steps) tile("table", "refused", `${table.refused_steps} steps`, table.drift[0] || table.dataplane, "bad");
+  const absent = problems.find((problem) => problem.kind === "no_dataplane");
+  if (absent) tile("table", "none", "", absent.what, "bad");
+  else if (table.trouble) tile("table", "unknown", "", table.trouble, "bad");
+  else if (table.refused_steps) tile("table", "refused", `${table.refused_steps} steps`, table.drift[0] || table.dataplane, "bad");
   else if (table.drift.length) tile("table", repaired ? "repaired" : "changed", "", `by another program: ${table.drift[0]}`, "warn");
   else tile("table", "in sync", "", `${table.dataplane}${table.repaired ? `, ${table.repaired} repaired so far` : ""}`);
 }
@@ -87,8 +102,9 @@ function showTable(table) {
 
 export function showAttention(open) {
   const notes = [...troubles()];
-  const shown = notes.slice(0, MAX_NOTES).map((note) => h("li", {}, line(note, open)));
-  if (notes.length > MAX_NOTES) shown.push(h("li", {}, h("div", { class: "note" }, h("span"), h("small", {}, `and ${notes.length - MAX_NOTES} more: show “trouble” in the list`), h("span"))));
+  const limit = Math.max(MAX_NOTES, notes.filter((note) => note.isProblem).length); // only here are they shown
+  const shown = notes.slice(0, limit).map((note) => h("li", {}, line(note, open)));
+  if (notes.length > limit) shown.push(h("li", {}, h("div", { class: "note" }, h("span"), h("small", {}, `and ${notes.length - limit} more: show “trouble” in the list`), h("span"))));
   if (!notes.length) shown.push(h("li", { class: "well" }, h("span", { class: "mark ok" }), "No problems."));
   const text = notes.map((note) => note.title + note.text).join();
   if ($("attention").dataset.text !== text || !notes.length) fill($("attention"), shown);
@@ -102,45 +118,38 @@ function line(note, open) {
 }
 
 function* troubles() {
+  for (const { severity, what, where, evidence, remedy } of store.summary.problems || []) {
+    const title = where ? `${where}: ${what}` : what.charAt(0).toUpperCase() + what.slice(1);
+    yield { state: severity === "critical" ? "bad" : "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true };
+  }
   for (const service of store.services) {
     if (service.state === "bad") yield { state: "bad", title: service.where, text: [describeState(service), counts(service.servers)].filter(Boolean).join(": "), service: service.name, more: age(store.at - service.changed_at) };
   }
   yield* networkTroubles();
   yield* nodeTroubles(store.summary);
   const { table } = store.summary;
-  if (table.refused_steps) yield { state: "bad", title: "IPVS update failed", text: `The kernel refused ${many(table.refused_steps, "change")}; retrying${(table.refusals || []).slice(0, 3).map((each) => `; ${each.step}: ${each.hint || each.error}`).join("")}` };
   if (table.drift.length) yield { state: "warn", title: `Another program changed the IPVS table${table.policy === "repair" && table.in_sync ? "; it was repaired" : ""}`, text: table.drift.join("; ") };
   yield* downServers();
 }
 
 const WELL = new Set(["works", "loaded", "loaded, not verified"]); // a module
 
-function* nodeTroubles({ configuration, modules, client_addresses: toa, local_addresses_full: full, session_replication: replication }) {
+function* nodeTroubles({ modules, client_addresses: toa, session_replication: replication }) {
   if (replication && !replication.can_stop) yield { state: "warn", title: "Connections have no copies", text: "They are lost if this node stops now" };
   if (toa?.trouble) yield { state: "bad", title: "Real servers do not get client addresses", text: toa.trouble };
-  if (configuration?.pending_confirmation) yield { state: "warn", title: "A reload waits for confirmation", text: `${configuration.refused}; see keepalive-ctl config status` };
-  else if (configuration?.refused) yield { state: "warn", title: "The last reload was refused", text: `The previous configuration keeps running: ${configuration.refused}` };
   for (const [name, state] of Object.entries(modules || {})) {
     if (!WELL.has(state)) yield { state: "warn", title: `Kernel module ${name}`, text: state };
   }
-  for (const each of full || []) yield { state: "bad", title: `Local address ${each.address} is nearly used up`, text: `${count(each.busiest_sessions)} of ${count(each.ports)} ports to ${each.busiest}` };
 }
 
 function* networkTroubles() {
   const { announcer } = store;
-  for (const [name, uplink] of Object.entries(announcer?.uplinks || {})) {
-    if (uplink.state !== "up") yield { state: uplink.state === "down" ? "bad" : "warn", title: `Uplink ${name}`, text: uplink.detail || uplink.state };
-  }
   for (const [name, drain] of Object.entries(announcer?.drains || {})) {
     const text = `by ${drain.by || "unknown"}${drain.reason ? `: ${drain.reason}` : ""}`;
     yield { state: "held", title: name === NODE ? "This node is drained" : `${name} is drained`, text, more: drain.expires_at ? `until ${when(drain.expires_at)}` : "" };
   }
-  for (const { instance, state, faults, refused_advert: refused } of store.vrrp) {
-    for (const text of Object.values(faults || {})) yield { state: "bad", title: `VRRP ${instance}`, text };
-    if (refused && store.at - refused.at < 60) yield { state: state === "MASTER" ? "bad" : "warn", title: `VRRP ${instance}`, text: `${refused.reason}${state === "MASTER" ? ": both nodes may be masters" : ""}` };
-  }
+  for (const name of announcer ? [] : store.summary.drains || []) yield { state: "held", title: name === NODE ? "This node is drained" : `${name} is drained`, text: "VRRP yields to another node" };
   yield* clusterTroubles();
-  for (const text of announcer?.export_mismatches || []) yield { state: "warn", title: "Routing daemon", text };
 }
 
 function* clusterTroubles() {

@@ -45,7 +45,7 @@ STATUS: Final = (
         method="GET",
         path="/v1/status",
         summary="Return a summary of the daemon.",
-        answer="Version, process, configuration, and how many services and servers are up.",
+        answer="Version, process, configuration, how many services and servers are up, and the problems.",
         role=Role.READER,
         handler=status,
     ),

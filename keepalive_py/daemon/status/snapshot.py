@@ -93,6 +93,7 @@ def sections(context: SnapshotContext) -> Json:
     return {
         **numbers(context),
         "config": {"files": list(config.files)},
+        "problems": [problem.as_json() for problem in context.components.problems()],
         "table": table_status(context.balancer.writer),
         "announcer": status[Announcer.name] or None,
         "vrrp": status[VrrpComponent.name],

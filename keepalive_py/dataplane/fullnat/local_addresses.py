@@ -27,6 +27,7 @@ from keepalive_py.kernel.codecs.rtnetlink import LOCAL
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses
+from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
@@ -110,6 +111,17 @@ class LocalAddresses(Component):
             "leaving": {str(address): name for address, name in leaving.items()},
             **self.port_usage.status(),
         }
+
+    def problems(self) -> Iterator[Problem]:
+        for each in self.port_usage.status()["full"]:
+            evidence = f"it uses {each['ports_used_ratio']:.0%} of its ports to {each['busiest']}"
+            where, remedy = f"local address {each['address']}", "add addresses to its local_address_group"
+            yield Problem("local_address_full", "nearly used up", where, evidence, remedy)
+        usage = self.port_usage.usage
+        if usage.is_full:
+            evidence = f"{usage.entries} of at most {usage.limit} entries"
+            remedy = f"sysctl -w net.netfilter.nf_conntrack_max={2 * usage.limit}"
+            yield Problem("conntrack_full", "the conntrack table is nearly full", "", evidence, remedy)
 
     def warn_once(self, text: str) -> None:
         """Log a warning once per configuration."""

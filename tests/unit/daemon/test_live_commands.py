@@ -84,7 +84,9 @@ async def test_a_step_that_the_kernel_refuses(rig: Rig, ask: Ask) -> None:
     await rig.fails(A)
     _, text = await ask("status")
     assert "table      memory, 1 change refused by the kernel" in text
-    assert f"refused    delete {A}:80 from TCP 10.0.0.1:80: run as root" in text
+    assert "critical   TCP 10.0.0.1:80: the dataplane refuses a change of the table" in text
+    assert f"(delete {A}:80 from TCP 10.0.0.1:80: Operation not permitted)" in text
+    assert "remedy: run as root" in text
 
 
 async def test_a_module_that_does_not_work(rig: Rig, ask: Ask) -> None:

@@ -20,6 +20,8 @@ from keepalive_py.cli.commands.daemon.describe import (
 )
 from keepalive_py.cli.reply import Missing
 from keepalive_py.cli.terminal import Colorizer, format_duration, pluralize
+from keepalive_py.printable import printable
+from keepalive_py.problem import Problem, Severity
 
 GOOD_MODULE_STATES = ("works", "loaded")
 MAX_LINES = 20  # for each kind of problem
@@ -59,18 +61,14 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
     yield f"table      {', '.join(table_state(status['table'], paint))}"
     if status["announcer"] is not None:
         yield f"announcer  {', '.join(announcer_state(status['announcer'], paint))}"
+    if status["vrrp"]:
+        yield f"vrrp       {', '.join(vrrp_state(status['vrrp'], paint))}"
     if status["client_addresses"]:
         yield f"toa        {', '.join(insertion_state(status['client_addresses'], paint))}"
     for name, state in status["modules"].items():
         yield f"module     {name}: {paint('green' if state in GOOD_MODULE_STATES else 'red', state)}"
     if status.get("session_replication"):
         yield f"sessions   {', '.join(replication_state(status['session_replication'], paint))}"
-    for local in status["local_addresses_full"]:
-        used = f"{local['address']} uses {local['ports_used_ratio']:.0%} of its ports to {local['busiest']}"
-        yield paint("red", "full       ") + used
-    refusals = status["table"].get("refusals", ())
-    lines = [paint("red", "refused    ") + refusal_text(refusal) for refusal in refusals]
-    yield from truncate(lines, "status --json")
     yield from configuration_lines(status["configuration"], paint)
 
 
@@ -93,9 +91,6 @@ def configuration_lines(config: Row, paint: Colorizer) -> Iterator[str]:
     yield f"config     {number}digest {config['digest']}"
     if config["instead_of_files"]:
         yield paint("yellow", f"           differs from the files: {config['instead_of_files']}")
-    if config["refused"]:
-        state = "waits for confirmation" if config["pending_confirmation"] else "was refused"
-        yield paint("red", f"           the last reload {state}: {config['refused']}")
 
 
 def ratio(good: int, total: int, paint: Colorizer) -> str:
@@ -126,8 +121,18 @@ def table_state(table: Row, paint: Colorizer) -> Iterator[str]:
         yield paint("yellow", f"{pluralize(len(table['drift']), 'change')} by other programs{repaired}")
 
 
-def refusal_text(refusal: Row) -> str:
-    return f"{refusal['step']}: {refusal['hint'] or refusal['error']}"
+def vrrp_state(counts: Row, paint: Colorizer) -> Iterator[str]:
+    colours = {"MASTER": "green", "FAULT": "red"}
+    for state, count in sorted(counts.items()):
+        text = f"{count} {state.lower()}"
+        yield paint(colours[state], text) if state in colours else text
+
+
+def problem_lines(problem: Problem, paint: Colorizer) -> Iterator[str]:
+    colour = "red" if problem.severity is Severity.CRITICAL else "yellow"
+    yield paint(colour, f"{problem.severity.value:<11}") + printable(str(problem))
+    if problem.remedy:
+        yield f"{'':<11}remedy: {printable(problem.remedy)}"
 
 
 def announcer_state(announcer: Row, paint: Colorizer) -> Iterator[str]:
@@ -157,7 +162,7 @@ def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def overrides(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
-    if not status["overrides"] and not (status["announcer"] or {}).get("drains"):
+    if not (status["overrides"] or status["drains"] or (status["announcer"] or {}).get("drains")):
         return
     reply = client.get("/v1/overrides")
     lines = []
@@ -170,7 +175,9 @@ def overrides(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def problems(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
-    """List virtual servers that do not serve, then real servers that are not up."""
+    """List the problems, then virtual servers that do not serve, then real servers that are not up."""
+    for row in status["problems"]:
+        yield from problem_lines(Problem.from_json(row), paint)
     services, servers = status["services"], status["servers"]
     if services["with_quorum"] < services["total"] or services["emptied_by_override"]:
         rows = client.get("/v1/overview")["overview"]

@@ -1,0 +1,77 @@
+"""The problems of the parts of the daemon that are no features: table, checks and configuration."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator, Sequence
+
+from keepalive_py.component import Component
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.dataplane.interface import StepError
+from keepalive_py.dataplane.step_errors import service_of
+from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.verdict import Unknown
+from keepalive_py.plan.steps import AddService
+from keepalive_py.problem import Problem, Severity, merged
+
+__all__ = ["BalancerProblems"]
+
+
+class BalancerProblems(Component):
+    name = "balancer"
+
+    def __init__(self, balancer: LoadBalancer, reloader: Reloader) -> None:
+        self._balancer = balancer
+        self._reloader = reloader
+
+    def problems(self) -> Iterator[Problem]:
+        writer = self._balancer.writer
+        if writer.error:
+            what = "the table does not follow the health of the servers"
+            remedy = "mend the cause; the update is repeated"
+            yield Problem("table_unknown", what, "", writer.error, remedy, Severity.CRITICAL)
+        yield from merged(_refused_steps(list(writer.step_error_log.logged.values())))
+        yield from merged(self._checks_without_result())
+        yield from self._configuration()
+
+    def _checks_without_result(self) -> Iterator[Problem]:
+        what = "a check cannot run, so a failure of the server goes unnoticed"
+        for remark in self._balancer.running.loaded.disabled:
+            yield Problem("check_cannot_run", what, "", remark, "mend the script, and reload")
+        if not self._balancer.engine.statistics.unknown:
+            return
+        for service in self._balancer.services:
+            for server in () if service.suspended else service.servers:
+                for checker in server.checkers:
+                    if isinstance(last := checker.last, Unknown):
+                        where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+                        evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
+                        remedy = "correct the check, or mend this node: keepalive-ctl checks"
+                        yield Problem("check_cannot_run", what, where, evidence, remedy)
+
+    def _configuration(self) -> Iterator[Problem]:
+        rejected = self._reloader.rejected
+        if rejected is not None and rejected.pending is not None:
+            what = "the last reload waits for confirmation"
+            yield Problem("reload_pending", what, "", rejected.why, "see keepalive-ctl config status")
+        elif rejected is not None:
+            what = "the last reload was refused, the previous configuration keeps running"
+            yield Problem("reload_refused", what, "", rejected.why, "correct the files, and reload")
+
+
+def _refused_steps(refusals: Sequence[StepError]) -> Iterator[Problem]:
+    """Yield the refusals, without those that only follow from the refusal of their service."""
+    absent = {service_of(each.step) for each in refusals if isinstance(each.step, AddService)}
+    for refusal in refusals:
+        service = service_of(refusal.step)
+        if refusal.errno != errno.ESRCH or service not in absent:
+            yield Problem(
+                "step_refused",
+                "the dataplane refuses a change of the table",
+                str(service),
+                f"{refusal.step}: {os.strerror(refusal.errno)}",
+                refusal.hint or "see the log; the change is repeated",
+                Severity.CRITICAL,
+            )
