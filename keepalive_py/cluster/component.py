@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from keepalive_py.cluster.membership import Membership, NodeParts
@@ -10,6 +10,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.model import Config
 from keepalive_py.health.events import Event
+from keepalive_py.problem import Problem
 
 __all__ = ["ClusterComponent"]
 
@@ -32,10 +33,13 @@ class ClusterComponent(Component):
         if block is not None and self.membership is None:
             self.membership = Membership(block, self._parts)
             await self.membership.start(0.0 if self._has_started else block.start_timeout)
+        elif self.membership is not None:
+            await self.membership.renew_certificates()
         self._has_started = True
 
     async def configure(self, config: Config) -> None:
-        self.on_events(())
+        if self.membership is not None:
+            self.membership.on_configured()
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self.membership is not None:
@@ -43,6 +47,11 @@ class ClusterComponent(Component):
 
     def status(self) -> Mapping[str, Any]:
         return {} if self.membership is None else self.membership.status()
+
+    def problems(self) -> Iterable[Problem]:
+        if self.membership is None:
+            return ()
+        return (*self.membership.problems(), *self.membership.unreadable_keys())
 
     async def wait_turn(self) -> None:
         """Wait until this node may be upgraded."""

@@ -11,14 +11,14 @@ etcd 3.4). It would add grpcio with 19 MB.
 from __future__ import annotations
 
 import base64
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Final
 
-from keepalive_py.cluster.gateway import EtcdError, Gateway, Json
+from keepalive_py.cluster.gateway import EtcdError, EtcdFull, Gateway, Json
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["EtcdClient", "EtcdError", "Item", "Snapshot"]
+__all__ = ["ABSENT", "EtcdClient", "EtcdError", "EtcdFull", "Item", "Snapshot", "Write"]
 
 # Keys in one response. It takes about 2 ms to parse; etcd looks at all keys of the range for each one.
 PAGE_SIZE: Final = 2000
@@ -27,10 +27,25 @@ NO_LEASE: Final = "0"
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """The value of a key, and the revision of its last change. `value` None: the key was deleted."""
+    """The value of a key, and the revision of its last change. `value` None: the key was deleted, and
+    `previous` is what it was, if etcd still knows."""
 
     value: str | None
     revision: int
+    lease: str = NO_LEASE
+    previous: Item | None = None
+
+
+ABSENT: Final = Item(None, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A part of a transaction. `value` None deletes the key."""
+
+    name: str
+    value: str | None
+    lease: str = NO_LEASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +58,7 @@ class Snapshot:
 
 
 class EtcdClient:
-    """`prefix` is put before all keys. Methods raise EtcdError."""
+    """`prefix` is put before all names that do not begin with a slash. Methods raise EtcdError."""
 
     def __init__(self, gateway: Gateway, prefix: str) -> None:
         self.gateway = gateway
@@ -67,18 +82,27 @@ class EtcdClient:
                 return Snapshot(str(reply["header"]["cluster_id"]), revision, items)
             start = _decode(pairs[-1]["key"]) + "\0"
 
-    async def watch(self, revision: int) -> AsyncIterator[tuple[int, dict[str, Item]]]:
-        """Yield the changes from this revision on, each time with the revision that they lead to."""
+    async def get(self, name: str) -> Item:
+        pairs = (await self.gateway.call("kv/range", {"key": self._key(name)})).get("kvs")
+        return self._item(pairs[0])[1] if pairs else ABSENT
+
+    async def watch(self, revision: int, name: str = "") -> AsyncIterator[tuple[int, dict[str, Item]]]:
+        """Yield the changes of the keys that begin with `name` from this revision on, each time with the
+        revision that they lead to, or 0 if there is none."""
         creation = {
-            "key": _encode(self.prefix), "range_end": _end_of(self.prefix), "start_revision": revision
+            "key": self._key(name), "range_end": _end_of(self.prefix + name), "start_revision": revision,
+            "prev_kv": True,
         }  # fmt: skip
         async for message in self.gateway.stream("watch", {"create_request": creation}):
             result = message.get("result", {})
             if "error" in message or result.get("canceled"):
                 reason = result.get("cancel_reason") or message.get("error", {}).get("message")
+                if result.get("compact_revision"):
+                    reason = f"the changes before revision {result['compact_revision']} were compacted"
                 raise EtcdError(f"{self.gateway.endpoint}: watch canceled: {reason or 'no reason given'}")
             changes = dict(self._change(event) for event in result.get("events", ()))
-            yield int(result["header"]["revision"]), changes
+            # The header can be ahead of the events while a watch catches up.
+            yield max((item.revision for item in changes.values()), default=0), changes
 
     async def put(self, name: str, value: str, lease: str = NO_LEASE) -> int:
         """Write a key, and return the revision."""
@@ -86,18 +110,28 @@ class EtcdClient:
         return int((await self.gateway.call("kv/put", body))["header"]["revision"])
 
     async def delete(self, name: str) -> int:
-        reply = await self.gateway.call("kv/deleterange", {"key": _encode(self.prefix + name)})
+        reply = await self.gateway.call("kv/deleterange", {"key": self._key(name)})
         return int(reply["header"]["revision"])
 
     async def replace(self, name: str, revision: int, value: str | None, lease: str = NO_LEASE) -> bool:
         """Write or delete a key if its last change has this revision; 0: if it does not exist. Returns
         whether it was done."""
-        key = _encode(self.prefix + name)
-        operation: Json = {"request_delete_range": {"key": key}}
-        if value is not None:
-            operation = {"request_put": self._put(name, value, lease)}
-        condition = {"key": key, "target": "MOD", "mod_revision": revision}
-        reply = await self.gateway.call("kv/txn", {"compare": [condition], "success": [operation]})
+        return await self.commit({name: revision}, [Write(name, value, lease)])
+
+    async def commit(self, revisions: Mapping[str, int], writes: Iterable[Write]) -> bool:
+        """Do all writes if the last changes of these keys have these revisions; 0: if a key does not exist.
+        Returns whether they were done. The request is repeated if its reply is lost, and fails then."""
+        conditions = [
+            {"key": self._key(name), "target": "MOD", "mod_revision": revision}
+            for name, revision in revisions.items()
+        ]
+        operations = [
+            {"request_delete_range": {"key": self._key(write.name)}}
+            if write.value is None
+            else {"request_put": self._put(write.name, write.value, write.lease)}
+            for write in writes
+        ]
+        reply = await self.gateway.call("kv/txn", {"compare": conditions, "success": operations})
         return bool(reply.get("succeeded"))
 
     async def grant_lease(self, seconds: float) -> str:
@@ -109,20 +143,32 @@ class EtcdClient:
         reply = await self.gateway.call("lease/keepalive", {"ID": lease})
         return int(reply.get("result", {}).get("TTL", 0)) > 0
 
+    async def has_lease(self, lease: str) -> bool:
+        """Return whether a lease is alive, without renewing it."""
+        return int((await self.gateway.call("lease/timetolive", {"ID": lease})).get("TTL", 0)) > 0
+
     async def revoke_lease(self, lease: str) -> None:
         """Delete the lease and its keys."""
         await self.gateway.call("lease/revoke", {"ID": lease})
 
+    def _key(self, name: str) -> str:
+        return _encode(name if name.startswith("/") else self.prefix + name)
+
     def _put(self, name: str, value: str, lease: str) -> Json:
-        return {"key": _encode(self.prefix + name), "value": _encode(value), "lease": lease}
+        return {"key": self._key(name), "value": _encode(value), "lease": lease}
 
     def _item(self, pair: Json) -> tuple[str, Item]:
         name = _decode(pair["key"]).removeprefix(self.prefix)
-        return name, Item(_decode(pair.get("value", "")), int(pair["mod_revision"]))
+        return name, Item(
+            _decode(pair.get("value", "")), int(pair["mod_revision"]), pair.get("lease", NO_LEASE)
+        )
 
     def _change(self, event: Json) -> tuple[str, Item]:
         name, item = self._item(event["kv"])
-        return name, Item(None, item.revision) if event.get("type") == "DELETE" else item
+        if event.get("type") != "DELETE":
+            return name, item
+        previous = self._item(event["prev_kv"])[1] if "prev_kv" in event else None
+        return name, Item(None, item.revision, previous=previous)
 
 
 def _encode(text: str) -> str:

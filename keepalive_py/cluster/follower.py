@@ -3,53 +3,52 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import time
-from collections.abc import Mapping
-from typing import Final, Protocol
+import random
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final
 
+from keepalive_py.cluster.decisions.pacing import next_pause
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Snapshot
+from keepalive_py.cluster.ledger import RECORDS, Ledger, Part
 from keepalive_py.cluster.position import REPAIR_KEY, Position
-from keepalive_py.cluster.presence import Presence
 from keepalive_py.system import log
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["Follower", "Part"]
 
-MIN_BACKOFF, MAX_BACKOFF = 0.2, 3.0  # seconds between two attempts
 SAVE_INTERVAL: Final = 5.0  # seconds
 
 
-class Part(Protocol):
-    """Applies the keys of one kind, such as `overrides/`, whose names are given without it."""
-
-    async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        """Apply changes. `is_complete`: these are all keys, and others do not exist any more."""
-
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Put back what etcd has lost since `seen_at`. Raises EtcdError."""
-
-
 class Follower:
-    """`parts` by the prefix of their keys. `synced` is set after etcd was read for the first time."""
+    """`parts` by the prefix of their keys; the keys of orders go to the `ledger`. `on_read` gets each
+    reading of all keys before it is applied, and `writers` run while etcd is followed. `synced` is set after
+    etcd was read for the first time."""
 
     def __init__(
-        self, client: EtcdClient, parts: Mapping[str, Part], presence: Presence, position: Position
+        self,
+        client: EtcdClient,
+        ledger: Ledger,
+        parts: Mapping[str, Part],
+        position: Position,
+        on_read: Callable[[Snapshot], Awaitable[None]],
+        writers: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
         self.synced = asyncio.Event()
         self.error = "not connected yet"  # "": connected
         self._is_loss_logged = False
         self.position = position
         self._client = client
+        self._ledger = ledger
         self._parts = parts
-        self._presence = presence
-        self._advanced = asyncio.Condition()
+        self._on_read = on_read
+        self._writers = writers
+        self._connected_at: float | None = None
 
     async def run(self) -> None:
-        pause = MIN_BACKOFF
+        pause, loop = 0.0, asyncio.get_running_loop()
         while True:
-            reason = ""
+            reason, self._connected_at = "", None
             try:
                 await self._follow()
             except* EtcdError as errors:
@@ -57,34 +56,29 @@ class Follower:
             except* Exception as errors:  # the boundary: a bug must not end the connection for good
                 log.internal_error("the cluster", errors.exceptions[0])
                 reason = "internal error"
-            pause = min(pause * 2, MAX_BACKOFF) if self.error else MIN_BACKOFF
+            pause = next_pause(
+                pause, None if self._connected_at is None else loop.time() - self._connected_at
+            )
             self._on_lost(reason)
-            await asyncio.sleep(pause)
-
-    async def wait_for(self, revision: int, timeout: float) -> bool:
-        """Wait until this node has applied all changes up to a revision. Returns False after the timeout."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout), self._advanced:
-                await self._advanced.wait_for(lambda: self.position.revision >= revision)
-                return True
-        return False
+            await asyncio.sleep(pause * random.uniform(0.7, 1.0))  # not all nodes at the same moment
 
     async def _follow(self) -> None:
         """Read all keys, then apply changes until the connection fails. Raises an ExceptionGroup."""
         async with asyncio.TaskGroup() as group:
             revision = await self._load()
             self._on_connected()
-            await self.position.save()  # last: a busy disk takes seconds
-            group.create_task(self._presence.run())
-            group.create_task(self._save_position())
+            for writer in self._writers:
+                group.create_task(writer())
             group.create_task(self._watch(revision + 1))
+            group.create_task(self._save_position())
 
     async def _load(self) -> int:
         """Read and apply all keys, and return their revision."""
-        await self._client.read(REPAIR_KEY)  # fails while etcd is lost, and nothing must be frozen then
+        await self._client.get(REPAIR_KEY)  # fails while etcd is lost, and nothing must be frozen then
         # The collector would visit the items of 100,000 servers again and again, for 40 ms each time.
         with gc_frozen_after():
-            snapshot = await self._read()
+            snapshot = await self._client.read()
+            await self._on_read(snapshot)
             groups = await group_by_prefix(snapshot.items)
             await self._apply(groups, is_complete=True)
             self.position.follow(snapshot)
@@ -92,29 +86,20 @@ class Follower:
                 await clear(items)
             return snapshot.revision
 
-    async def _read(self) -> Snapshot:
-        snapshot = await self._client.read()
-        if self.position.is_outdated(snapshot):
-            log.warning(
-                f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
-                f"not {self.position.revision}), restoring what it has lost"
-            )
-            groups = await group_by_prefix(snapshot.items)
-            for prefix, part in self._parts.items():
-                await part.repair(self._client, groups.get(prefix, {}), self.position.seen_at)
-            await self._client.put(REPAIR_KEY, f"{self._presence.node} {time.time():.3f}")
-            snapshot = await self._client.read()
-        return snapshot
-
     async def _watch(self, revision: int) -> None:
         async for reached, changes in self._client.watch(revision):
-            await self._apply(await group_by_prefix(changes), is_complete=False)
             if changes:
+                await self._apply(await group_by_prefix(changes), is_complete=False)
                 self.position.advance(reached)
-            async with self._advanced:
-                self._advanced.notify_all()
 
     async def _apply(self, groups: Mapping[str, Mapping[str, Item]], *, is_complete: bool) -> None:
+        orders = {
+            prefix + name: item
+            for prefix in (RECORDS, *self._ledger.readers)
+            for name, item in groups.get(prefix, {}).items()
+        }
+        if orders or is_complete:
+            await self._ledger.update(orders, is_complete=is_complete)
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:
@@ -122,19 +107,22 @@ class Follower:
                     await part.update(changes, is_complete=is_complete)
 
     async def _save_position(self) -> None:
-        saved = self.position.revision
+        saved = None
         while True:
-            await asyncio.sleep(SAVE_INTERVAL)
             if self.position.revision != saved:
                 saved = self.position.revision
                 await self.position.save()
+            await asyncio.sleep(SAVE_INTERVAL)
 
     def _on_connected(self) -> None:
         self.error, self._is_loss_logged = "", False
+        self._connected_at = asyncio.get_running_loop().time()
         self.synced.set()
         log.info(f"Cluster: following etcd at {self._client.gateway.endpoint}")
 
     def _on_lost(self, reason: str) -> None:
+        if not self.error:
+            self.position.advance(self.position.revision)
         self.error = reason
         if not self._is_loss_logged:
             self._is_loss_logged = True

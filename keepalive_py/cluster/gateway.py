@@ -6,21 +6,24 @@ import asyncio
 import contextlib
 import json
 import ssl
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.control.http.unix_socket import load
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
+from keepalive_py.system import log
 
 if TYPE_CHECKING:
     from aiohttp import ClientResponse, ClientSession
 
-__all__ = ["EtcdError", "Gateway", "Json"]
+__all__ = ["EtcdError", "EtcdFull", "Gateway", "Json"]
 
 REQUEST_TIMEOUT: Final = 2.0  # seconds for one member; without a leader it would answer after 7 s
 UNAUTHORIZED: Final = 401
+OLD_TOKEN: Final = "revision of auth store is old"  # of a JWT, after any change of users or roles
+NO_SPACE: Final = "database space exceeded"
 # The member ends a watch when it has no leader, instead of keeping it silent.
 STREAM_HEADERS: Final = {"Grpc-Metadata-hasleader": "true"}
 
@@ -31,14 +34,42 @@ class EtcdError(KeepaliveError):
     """No member of etcd answers, or it refused a request."""
 
 
+class EtcdFull(EtcdError):
+    """etcd has reached its quota. It still reads and deletes."""
+
+
+class _TokenRefused(EtcdError):
+    """The token has expired, the member was restarted, or permissions have changed."""
+
+
 class Gateway:
     """Sends each request to the member that answered last, and to the others if that fails."""
 
     def __init__(self, block: Cluster) -> None:
         self.endpoint = block.endpoints[0]
+        self.endpoints = block.endpoints
         self._block = block
         self._session: ClientSession | None = None
+        self._certificates: list[bytes] = []  # the content of the files that the session has read
         self._token = ""
+
+    def add_endpoints(self, urls: Iterable[str]) -> None:
+        self.endpoints = tuple(dict.fromkeys((*self._block.endpoints, self.endpoint, *urls)))
+
+    async def renew_certificates(self) -> None:
+        """Connect anew if the files have changed. Files that cannot be used replace nothing."""
+        if self._session is None:
+            return
+        try:
+            if await asyncio.to_thread(_certificates, self._block) == self._certificates:
+                return
+            await asyncio.to_thread(_tls_context, self._block)
+        except OSError as error:
+            log.warning(f"Cluster: keeping the previous certificates: {error.filename}: {error.strerror}")
+            return
+        log.info("Cluster: the certificates have changed, connecting anew")
+        session, self._session = self._session, None
+        await session.close()
 
     async def close(self) -> None:
         if self._session is not None:
@@ -46,13 +77,16 @@ class Gateway:
 
     async def call(self, method: str, body: Json) -> Json:
         """Call a method such as `kv/range`. Raises EtcdError if all members failed."""
-        endpoints = self._block.endpoints
-        position = endpoints.index(self.endpoint)
+        endpoints = self.endpoints
+        position = endpoints.index(self.endpoint) if self.endpoint in endpoints else 0
         failure = EtcdError("there is no endpoint")
         for endpoint in (*endpoints[position:], *endpoints[:position]):
             try:
                 with _as_etcd_error(endpoint):
                     reply = await self._call(endpoint, method, body)
+            except EtcdFull:
+                self.endpoint = endpoint
+                raise
             except EtcdError as error:
                 failure = error
             else:
@@ -81,10 +115,13 @@ class Gateway:
         if self._block.user and not self._token:
             await self._authenticate(session, endpoint)
         url = f"{endpoint}/v3/{method}"
-        async with session.post(url, json=body, headers=self._authorization()) as response:
-            if response.status != UNAUTHORIZED or not self._block.user:
+        try:
+            async with session.post(url, json=body, headers=self._authorization()) as response:
                 return await _reply_of(response)
-        await self._authenticate(session, endpoint)  # the token has expired, or the member was restarted
+        except _TokenRefused:
+            if not self._block.user:
+                raise
+        await self._authenticate(session, endpoint)
         async with session.post(url, json=body, headers=self._authorization()) as response:
             return await _reply_of(response)
 
@@ -103,14 +140,20 @@ class Gateway:
         await load("aiohttp")
         from aiohttp import ClientSession, ClientTimeout, DummyCookieJar, TCPConnector
 
+        certificates = await asyncio.to_thread(_certificates, self._block)
         context = await asyncio.to_thread(_tls_context, self._block)
         if self._session is None:  # another request may have created it meanwhile
+            self._certificates = certificates
             self._session = ClientSession(
                 connector=TCPConnector(ssl=context),
                 timeout=ClientTimeout(total=REQUEST_TIMEOUT),
                 cookie_jar=DummyCookieJar(),
             )
         return self._session
+
+
+def _certificates(block: Cluster) -> list[bytes]:
+    return [content_of(file) for file in (block.authority, block.certificate, block.key) if file]
 
 
 def _tls_context(block: Cluster) -> ssl.SSLContext:
@@ -134,9 +177,18 @@ async def _reply_of(response: ClientResponse) -> Json:
     except ValueError:
         reply = {"error": text.strip()[:200]}
     if response.status >= 400 or "error" in reply:
-        reason = reply.get("error") or f"HTTP status {response.status}"
-        raise EtcdError(f"{response.url.origin()}: {reason}")
+        raise refusal(str(response.url.origin()), response.status, reply)
     return dict(reply)
+
+
+def refusal(endpoint: str, status: int, reply: Json) -> EtcdError:
+    """Return the error for a reply. etcd 3.6 has the reason only in `message`; streams nest it."""
+    error = reply.get("error") or reply.get("message") or f"HTTP status {status}"
+    reason = str(error.get("message", error) if isinstance(error, dict) else error)
+    if NO_SPACE in reason:
+        return EtcdFull(f"{endpoint}: {reason}")
+    is_token_refused = status == UNAUTHORIZED or OLD_TOKEN in reason
+    return (_TokenRefused if is_token_refused else EtcdError)(f"{endpoint}: {reason}")
 
 
 async def _lines(response: ClientResponse) -> AsyncIterator[bytes]:
@@ -165,7 +217,8 @@ def _as_etcd_error(endpoint: str) -> Iterator[None]:
     except Exception as error:
         from aiohttp import ClientError, ClientPayloadError, ServerDisconnectedError
 
-        if isinstance(error, (ClientPayloadError, ServerDisconnectedError)):
+        is_closed = isinstance(error, RuntimeError) and "closed" in str(error)  # by `renew_certificates`
+        if is_closed or isinstance(error, (ClientPayloadError, ServerDisconnectedError)):
             raise EtcdError(f"{endpoint}: connection closed") from None
         if not isinstance(error, (ClientError, ValueError, KeyError)):
             raise

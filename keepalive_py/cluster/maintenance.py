@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
-from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
+from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_take
+from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, parse_record
+from keepalive_py.cluster.ledger import Change, Ledger
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.node.drains import Drain
 from keepalive_py.system import log
 from keepalive_py.system.stored import Format
-from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
 
 MAINTENANCE: Final = "maintenance"  # the key
 VALUE: Final = Format(MAINTENANCE, 1)
-LEASE_SLACK: Final = 5.0  # seconds from the end of an outage until etcd deletes its key
 DRAINED: Final = "drained"  # an action that a restart does not end
-MAX_ATTEMPTS: Final = 5
 RETRY_INTERVAL: Final = 1.0  # seconds
 
 
@@ -38,6 +37,9 @@ class Outage:
     created_at: float = 0.0
     expires_at: float = 0.0
 
+    def is_active(self, at: float) -> bool:
+        return not self.expires_at or at < self.expires_at
+
     def __str__(self) -> str:
         since = time.strftime("%Y-%m-%d %H:%M", time.localtime(self.created_at))
         return f"{self.node} is {self.action} by {self.by} since {since}" + (
@@ -46,31 +48,31 @@ class Outage:
 
 
 class MaintenanceLock:
-    """`outage` is the node that is out of service now, as far as this node knows."""
+    """Keeps the key in agreement with this node. `drain` returns the drain of all its addresses, if any."""
 
-    def __init__(self, node: str) -> None:
-        self.outage: Outage | None = None
+    def __init__(self, node: str, drain: Callable[[], Drain | None] = lambda: None) -> None:
         self.keys = Keys(VALUE, lambda _, value: parse_record(Outage, value))
+        self.changed = asyncio.Event()  # the key or the drain
         self._node = node
-        self._release: asyncio.Task[None] | None = None  # while it waits for etcd
+        self._drain = drain
+        self._outage: Outage | None = None
+        self._claim: Outage | None = None  # from `acquire` until `release`
+        self._writing = asyncio.Lock()
+
+    @property
+    def outage(self) -> Outage | None:
+        """The node that is out of service now, as far as this node knows."""
+        return _active(self._outage)
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         item = items.get("")
         if item is not None or is_complete:
-            self.outage = self.read(item)
+            self._outage = self.read(item)
+            self.changed.set()
 
     def read(self, item: Item | None) -> Outage | None:
         """Return None if there is no outage, it has expired, or the value is unreadable."""
-        outage = self.keys.read("", None if item is None else item.value)
-        return outage if outage and (not outage.expires_at or time.time() < outage.expires_at) else None
-
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Write what the nodes knew when etcd was restored."""
-        item = items.get("", Item(None, 0))
-        if self.read(item) != self.outage and not self.keys.unreadable:
-            await client.replace(
-                MAINTENANCE, item.revision, None if self.outage is None else encode(self.outage)
-            )
+        return _active(self.keys.read("", None if item is None else item.value))
 
     def check_free(self, outage: Outage | None) -> None:
         """Raise ApiError if `outage` is one of another node, or may be."""
@@ -78,54 +80,72 @@ class MaintenanceLock:
             raise unavailable(
                 f"the maintenance lock is {error}", "force it if no other node is out of service"
             )
-        if outage is not None and outage.node != self._node:
+        if not may_acquire(self._node, outage.node if outage else None):
             raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
 
-    async def acquire(self, client: EtcdClient, outage: Outage, *, force: bool) -> None:
+    async def acquire(self, ledger: Ledger, outage: Outage, *, force: bool) -> None:
         """Raises ApiError if another node is out of service, or that cannot be known."""
-        try:
-            for _ in range(MAX_ATTEMPTS):
-                item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE, Item(None, 0))
-                await self.cancel_release()
-                if not force:
-                    self.check_free(self.read(item))
-                lease = NO_LEASE
-                if outage.expires_at:
-                    lease = await client.grant_lease(outage.expires_at - time.time() + LEASE_SLACK)
-                if await client.replace(MAINTENANCE, item.revision, encode(outage), lease):
-                    return
-            raise unavailable("the maintenance lock of the cluster changes all the time: try again")
-        except EtcdError as error:
-            if not force:
-                raise unavailable(
-                    f"cannot ask etcd whether another node is out of service: {error}", "force it if none is"
-                ) from None
-            await self.cancel_release()
 
-    async def release(self, client: EtcdClient) -> None:
+        def choose(value: str | None) -> Change:
+            if not force:
+                self.check_free(self.read(Item(value, 0)))
+            return Change(encode(outage), outage.created_at)
+
+        async with self._writing:
+            try:
+                await ledger.change(MAINTENANCE, choose)
+            except EtcdError as error:
+                if not force:
+                    raise unavailable(
+                        f"cannot ask etcd whether another node is out of service: {error}",
+                        "force it if none is",
+                    ) from None
+            self._claim = outage
+        self.changed.set()
+
+    async def release(self, ledger: Ledger) -> None:
         """End the outage of this node, now or when etcd answers again."""
-        await self.cancel_release()
+        self._claim = None
         try:
-            await self._delete(client)
+            await self._reconcile(ledger)
         except EtcdError as error:
             log.warning(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
-            self._release = asyncio.create_task(self._delete_later(client), name="maintenance lock")
+            self.changed.set()
 
-    async def cancel_release(self) -> None:
-        if self._release is not None:
-            await cancel_and_wait([self._release])
-
-    async def _delete_later(self, client: EtcdClient) -> None:
+    async def run(self, ledger: Ledger) -> None:
+        """Catch up on what etcd has missed, while this node follows it."""
         while True:
-            await asyncio.sleep(RETRY_INTERVAL)
-            with contextlib.suppress(EtcdError):
-                return await self._delete(client)
+            self.changed.clear()
+            try:
+                if self._correction(self.outage) is not None:
+                    await self._reconcile(ledger)
+            except EtcdError as error:
+                log.warn_ratelimited(f"Cluster: cannot write the maintenance lock: {error}; retrying")
+                await asyncio.sleep(RETRY_INTERVAL)
+            else:
+                await self.changed.wait()
 
-    async def _delete(self, client: EtcdClient) -> None:
-        item = (await client.read(MAINTENANCE)).items.get(MAINTENANCE)
-        present = self.read(item)
-        if item is not None and present is not None and present.node == self._node:
-            await client.replace(MAINTENANCE, item.revision, None)
+    async def _reconcile(self, ledger: Ledger) -> None:
+        async with self._writing:
+            await ledger.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
+
+    def _correction(self, present: Outage | None) -> Change | None:
+        own, holder = self._own_outage(), present.node if present else None
+        if self.keys.unreadable:
+            return None
+        if own is not None and must_take(holder, is_out=True):
+            return Change(encode(own), own.created_at)
+        return Change(None) if must_release(self._node, holder, is_out=own is not None) else None
+
+    def _own_outage(self) -> Outage | None:
+        drain = self._drain()
+        if drain is None:
+            return _active(self._claim)
+        return Outage(self._node, DRAINED, drain.by, drain.reason, drain.created_at, drain.expires_at)
+
+
+def _active(outage: Outage | None) -> Outage | None:
+    return outage if outage is not None and outage.is_active(time.time()) else None
 
 
 def encode(outage: Outage) -> str:

@@ -7,26 +7,31 @@ import contextlib
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final, TypeVar
 
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError
+from keepalive_py.cluster.decisions.lapses import Limit
+from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway
-from keepalive_py.cluster.maintenance import DRAINED, MAINTENANCE, MaintenanceLock, Outage
+from keepalive_py.cluster.ledger import Ledger
+from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
 from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, OverrideTable
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.presence import NODES, Presence
-from keepalive_py.cluster.registrations import SERVERS, Registrations
+from keepalive_py.cluster.registrations import SERVERS, HealthOf, Registrations
 from keepalive_py.cluster.rollout import CONFIGURATION, Rollout
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.versions import Versions
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.control.backend import Configurations
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES, ApiError, not_found, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.override import Key, Override
 from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.node.departure import Peer, departure_obstacle
+from keepalive_py.node.drains import Drain
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -36,11 +41,12 @@ __all__ = ["Membership", "NodeParts"]
 
 PREFIX: Final = "/keepalive_py/"  # of the keys that each node follows; the name of the cluster comes next
 VERSIONS_PREFIX: Final = "/keepalive_py_versions/"
-APPLY_TIMEOUT: Final = 5.0  # seconds
 CLOSE_TIMEOUT: Final = 1.0  # seconds
 POLL_INTERVAL: Final = 2.0  # seconds
 MAX_UPGRADE_TIME: Final = 60.0  # seconds until the next node may follow if this one does not return
 MAX_STOP_TIME: Final = 600.0  # seconds for which a stopped node keeps others from being drained
+LOCAL_HINT: Final = "`--local` changes this node only"
+FULL_REMEDY: Final = "run `etcdctl compact REVISION`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
 
 T = TypeVar("T")
 
@@ -53,62 +59,78 @@ class NodeParts:
     description: NodeDescription
     switch: FileSwitch
     state: StateDirectory
-    request_reload: Callable[[], None]
+    configuration: Configurations
     on_nodes: Callable[[Iterable[Mapping[str, Any]]], None]
+    health: HealthOf
+    drain: Callable[[], Drain | None]
 
 
 class Membership:
     """Requests raise ApiError."""
 
-    def __init__(self, block: Cluster, parts: NodeParts) -> None:
+    def __init__(self, block: Cluster, parts: NodeParts, gateway: Gateway | None = None) -> None:
         self.block = block
         self.node = block.node or os.uname().nodename
         self._description = parts.description
-        self._gateway = Gateway(block)
+        self._configuration = parts.configuration
+        self._gateway = gateway or Gateway(block)
         self._client = client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
         self._versions = Versions(EtcdClient(self._gateway, f"{VERSIONS_PREFIX}{block.name}/"))
+        self._ledger = ledger = Ledger(client, parts.state, block.name, self.node)
         self._overrides = ClusterOverrides(parts.overrides)
-        self._lock = MaintenanceLock(self.node)
-        self._registrations = Registrations(parts.state, parts.request_reload)
+        self._lock = MaintenanceLock(self.node, parts.drain)
+        limit = Limit(block.max_lease_removals, block.lease_removal_window)
+        self._registrations = Registrations(
+            parts.state, parts.configuration.update_pools, parts.health, limit
+        )
         self._nodes = Nodes()
         self._rollout = Rollout(
-            block, self.node, client, self._versions, self._nodes, parts.switch, parts.state
+            block, self.node, ledger, self._versions, self._nodes, parts.switch, parts.state
         )
         self._nodes.on_change = self._on_nodes_change
         self._on_nodes = parts.on_nodes
         self._position = Position(parts.state, block.name)
         self._presence = Presence(client, self.node, self._describe)
         self._rollout.on_running = self._presence.on_change
-        followed: dict[str, Part] = {
-            OVERRIDES: self._overrides,
-            NODES: self._nodes,
-            MAINTENANCE: self._lock,
-            CONFIGURATION: self._rollout,
-            SERVERS: self._registrations,
-        }
-        self._follower = Follower(client, followed, self._presence, self._position)
+        ledger.readers = {OVERRIDES: self._overrides, MAINTENANCE: self._lock, CONFIGURATION: self._rollout}
+        followed: dict[str, Part] = {NODES: self._nodes, SERVERS: self._registrations}
+        writers = (
+            self._presence.run,
+            ledger.run,
+            partial(self._lock.run, ledger),
+            partial(self._registrations.follow, client),
+        )
+        self._follower = Follower(client, ledger, followed, self._position, self._on_read, writers)
         self._tasks: list[asyncio.Task[None]] = []
+        self._is_configured = False
 
     async def start(self, timeout: float) -> None:
         """Return when the state of the cluster is applied, or after the timeout."""
-        await self._position.load()
-        await self._registrations.load()
-        loop = asyncio.get_running_loop()
-        self._tasks = [
-            loop.create_task(self._follower.run(), name="cluster"),
-            loop.create_task(self._rollout.run(), name="rollout"),
-            loop.create_task(self._registrations.run(), name="registrations"),
-            loop.create_task(self._return(), name="return"),
-        ]
+        for part in (self._position, self._ledger, self._registrations, self._rollout.local):
+            await part.load()
+        for name in (MAINTENANCE, CONFIGURATION):
+            await self._ledger.readers[name].update({"": self._ledger.item(name)}, is_complete=False)
+        self._tasks = [asyncio.create_task(self._follower.run(), name="cluster")]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._follower.synced.wait()
 
+    def on_configured(self) -> None:
+        """Begin what needs the virtual servers and their checks."""
+        if not self._is_configured:
+            self._is_configured = True
+            self._tasks += [
+                asyncio.create_task(self._rollout.run(), name="rollout"),
+                asyncio.create_task(self._registrations.run(), name="registrations"),
+            ]
+        self.on_change()
+
+    async def renew_certificates(self) -> None:
+        await self._gateway.renew_certificates()
+
     async def close(self, *, is_stop: bool) -> None:
         """Leave the cluster. `is_stop`: the node takes no more traffic, until it is started again."""
-        self._registrations.close()
         await cancel_and_wait(self._tasks)
-        await self._lock.cancel_release()
         outage = self._lock.outage
         if is_stop and outage is not None and outage.node != self.node:
             log.warning(f"Cluster: this node stops although {outage}")
@@ -121,12 +143,15 @@ class Membership:
         await self._gateway.close()
         await self._position.save()
 
-    async def _return(self) -> None:
-        """End the outage of a restart. A drain lasts longer."""
-        await self._follower.synced.wait()
-        outage = self._lock.outage
-        if outage is not None and outage.node == self.node and outage.action != DRAINED:
-            await self.end_outage()
+    async def _on_read(self, snapshot: Snapshot) -> None:
+        is_older = self._position.is_outdated(snapshot)
+        if is_older:
+            log.warning(
+                f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
+                f"not {self._position.revision}), restoring what it has lost"
+            )
+            self._overrides.remember(self._ledger)
+        self._registrations.on_read(0 if is_older else self._position.revision)
 
     def _on_nodes_change(self) -> None:
         self._rollout.changed.set()
@@ -135,13 +160,31 @@ class Membership:
     def on_change(self) -> None:
         """Publish the state of this node again."""
         self._presence.on_change()
+        self._lock.changed.set()
 
     async def _describe(self) -> Mapping[str, Any]:
-        running = self._rollout.running if self.block.config_file else None
-        return {**await self._description.describe(), "version_running": running}
+        return {**await self._description.describe(), **self._rollout.describe()}
+
+    def problems(self) -> Iterator[Problem]:
+        where = f"cluster {self.block.name}"
+        if error := self._follower.error:
+            what = "etcd is not reachable: this node keeps the last known state"
+            remedy = "run `etcdctl endpoint health --cluster`, and check the way from this node"
+            yield Problem("etcd_unreachable", what, where, error, remedy)
+        elif self._presence.is_full:
+            what = "etcd is full: it takes no override, version or registration"
+            yield Problem("etcd_full", what, where, "database space exceeded", FULL_REMEDY)
+        for pool, why in self._configuration.refused_pools().items():
+            what = "the configuration does not accept the registered servers: the pool stays as it is"
+            yield Problem(
+                "pool_refused", what, f"pool {pool}", why, "deregister the server that does not fit"
+            )
+        yield from self._rollout.problems()
+        yield from self._registrations.problems()
 
     def unreadable_keys(self) -> Iterator[Problem]:
-        for part in (self._overrides, self._nodes, self._lock, self._rollout, self._registrations):
+        parts = (self._overrides, self._nodes, self._lock, self._rollout, self._registrations, self._ledger)
+        for part in parts:
             yield from part.keys.problems(self._client.prefix)
 
     def status(self) -> Mapping[str, Any]:
@@ -164,10 +207,10 @@ class Membership:
 
     async def put_overrides(self, overrides: Iterable[Override]) -> None:
         """Apply overrides on all nodes. Returns when this one has applied them."""
-        await self._wait_applied(self._overrides.put(self._client, overrides))
+        await _answered(self._overrides.put(self._ledger, overrides), LOCAL_HINT)
 
     async def delete_overrides(self, keys: Iterable[Key], by: str) -> None:
-        await self._wait_applied(self._overrides.delete(self._client, keys, by))
+        await _answered(self._overrides.delete(self._ledger, keys, by), LOCAL_HINT)
 
     def check_departure(self, addresses: Iterable[HeldAddress]) -> None:
         """Raise ApiError if another node is out of service, as far as this node knows, or too few others
@@ -186,7 +229,7 @@ class Membership:
         now = time.time()
         expires_at = round(now + seconds, 3) if seconds else 0.0
         outage = Outage(self.node, action, by, reason, round(now, 3), expires_at)
-        await self._lock.acquire(self._client, outage, force=force)
+        await self._lock.acquire(self._ledger, outage, force=force)
 
     async def wait_turn(self) -> None:
         """Take the maintenance lock for an upgrade as soon as no other node has it.
@@ -208,7 +251,7 @@ class Membership:
 
     async def end_outage(self) -> None:
         """Release the maintenance lock, if this node has it."""
-        await self._lock.release(self._client)
+        await self._lock.release(self._ledger)
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the `config_file` of this node for all nodes."""
@@ -224,16 +267,13 @@ class Membership:
             raise not_found("version", str(number))
         return content
 
-    async def _wait_applied(self, change: Awaitable[int]) -> None:
-        revision = await _answered(change, "`--local` changes this node only")
-        if not await self._follower.wait_for(revision, APPLY_TIMEOUT):
-            raise ApiError(504, "not-applied", "etcd has the change, but it did not reach this node yet")
-
 
 async def _answered(request: Awaitable[T], hint: str = "") -> T:
     """Return the result. Raises ApiError if etcd does not answer."""
     try:
         return await request
+    except EtcdFull as error:
+        raise unavailable(f"etcd is full: {error}", "; ".join(filter(None, (FULL_REMEDY, hint)))) from None
     except EtcdError as error:
         raise unavailable(f"etcd: {error}", hint) from None
     except OSError as error:

@@ -7,7 +7,8 @@ from hashlib import blake2b
 from typing import Any
 
 from keepalive_py import __version__
-from keepalive_py.cluster.etcd import EtcdClient, Item
+from keepalive_py.cluster.decisions.turns import Identity, Progress
+from keepalive_py.cluster.etcd import Item
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.presence import NODE
 from keepalive_py.control.backend import Configurations
@@ -104,15 +105,28 @@ class Nodes:
         if items or is_complete:
             self.on_change()
 
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Do nothing: each node publishes itself again."""
+    def progress(self) -> dict[str, Progress]:
+        """Return the versions of the nodes that share a file."""
+        return {
+            name: progress_of(node)
+            for name, node in self.by_name.items()
+            if node.get("version_running") is not None
+        }
+
+
+def progress_of(node: Json) -> Progress:
+    running = Identity(typed(node.get("version_running") or 0, int), float(node.get("version_created_at", 0)))
+    number, created_at = node.get("version_failed") or (0, 0)
+    return Progress(
+        running, Identity(typed(number, int), float(created_at)), "version_created_at" not in node
+    )
 
 
 def parse_node(_name: str, value: Json) -> Json:
     names = [name for field in ("addresses", "standby", "down") for name in typed(value.get(field, []), list)]
     for text in (*names, value.get("pool", "")):
         typed(text, str)
-    typed(value.get("version_running") or 0, int)
+    progress_of(value)
     return value
 
 

@@ -11,8 +11,9 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Final, Protocol
 
-from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, Item
+from keepalive_py.cluster.etcd import Item
 from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.ledger import DELETED_BY, Change, Ledger
 from keepalive_py.health.override import Key, Override, Overrides, from_json
 from keepalive_py.system.stored import Format, Json
 
@@ -20,8 +21,6 @@ __all__ = ["OVERRIDES", "ClusterOverrides", "OverrideTable"]
 
 OVERRIDES: Final = "overrides/"  # prefix of the keys
 VALUE: Final = Format(OVERRIDES, 1)
-LEASE_SLACK: Final = 60.0  # seconds from the end of an override until etcd deletes its key
-DELETED_BY: Final = "deleted_by"  # a value with this field tells the nodes who deletes the key next
 UNKNOWN_AUTHOR: Final = "the cluster"
 
 
@@ -65,40 +64,25 @@ class ClusterOverrides:
             if shared := [key for key in keys if key in present and present[key].cluster]:
                 await self._table.delete(shared, author)
 
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Write the overrides that etcd lost, and delete those that ended before `seen_at`."""
-        known = {
-            name_of(key): override
-            for key, override in self._table.overrides.by_key.items()
-            if override.cluster and override.is_active(time.time())
-        }
-        for name in {**items, **known}:
-            item, override = items.get(name, Item(None, 0)), known.get(name)
-            theirs = self.keys.read(name, item.value)
-            if name in self.keys.unreadable:
-                continue
-            if theirs == override or (isinstance(theirs, Override) and theirs.created_at > seen_at):
-                continue  # the second was created after the restore
-            value = None if override is None else format_override(override)
-            await client.replace(name=OVERRIDES + name, revision=item.revision, value=value)
+    def remember(self, ledger: Ledger) -> None:
+        """Tell the ledger the overrides of this node that it does not know."""
+        for key, override in self._table.overrides.by_key.items():
+            if override.cluster:
+                ledger.remember(OVERRIDES + name_of(key), format_override(override))
 
-    async def put(self, client: EtcdClient, overrides: Iterable[Override]) -> int:
-        """Write overrides. Returns the revision that has all of them. Raises EtcdError."""
-        revision = 0
+    async def put(self, ledger: Ledger, overrides: Iterable[Override]) -> None:
+        """Raises EtcdError."""
         for override in overrides:
-            lease = NO_LEASE
-            if override.expires_at:
-                lease = await client.grant_lease(override.expires_at - time.time() + LEASE_SLACK)
-            revision = await client.put(OVERRIDES + name_of(override.key), format_override(override), lease)
-        return revision
+            await _set(ledger, override.key, Change(format_override(override), override.created_at))
 
-    async def delete(self, client: EtcdClient, keys: Iterable[Key], by: str) -> int:
-        """Delete overrides. Returns the revision without them. Raises EtcdError."""
-        revision = 0
+    async def delete(self, ledger: Ledger, keys: Iterable[Key], by: str) -> None:
+        """Raises EtcdError."""
         for key in keys:
-            await client.put(OVERRIDES + name_of(key), VALUE.encode({DELETED_BY: by}))
-            revision = await client.delete(OVERRIDES + name_of(key))
-        return revision
+            await _set(ledger, key, Change(None, round(time.time(), 3), by))
+
+
+async def _set(ledger: Ledger, key: Key, change: Change) -> None:
+    await ledger.change(OVERRIDES + name_of(key), lambda _: change)
 
 
 def name_of(key: Key) -> str:

@@ -7,7 +7,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError
+from keepalive_py.cluster.decisions.pacing import MAX_CREDIT, is_urgent, next_credit
+from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull
+from keepalive_py.system import log
 from keepalive_py.system.stored import Format
 
 __all__ = ["NODE", "NODES", "Presence"]
@@ -16,11 +18,13 @@ NODES: Final = "nodes/"  # prefix of the keys
 NODE: Final = Format(NODES, 1)
 LEASE_TIME: Final = 10.0  # seconds without a sign of life after which a node is gone
 RENEW_INTERVAL: Final = 3.0  # seconds
+TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 MIN_INTERVAL: Final = 0.5  # seconds between two versions of the key
 
 
 class Presence:
-    """`describe` returns the state of this node, which is published whenever it changes."""
+    """`describe` returns the state of this node, which is published when it changes. `is_full`: etcd
+    has refused it for lack of space."""
 
     def __init__(
         self, client: EtcdClient, node: str, describe: Callable[[], Awaitable[Mapping[str, Any]]]
@@ -30,6 +34,8 @@ class Presence:
         self._describe = describe
         self._changed = asyncio.Event()
         self._lease = ""
+        self._credit = MAX_CREDIT
+        self.is_full = False
 
     def on_change(self) -> None:
         self._changed.set()
@@ -38,22 +44,43 @@ class Presence:
         """Publish and renew. Raises EtcdError when etcd cannot be reached, or another member answers: the
         one before may have been cut off, and a watch on it would stay silent."""
         loop, endpoint = asyncio.get_running_loop(), self._client.gateway.endpoint
-        published, renewed_at = "", 0.0
+        published: Mapping[str, Any] = {}
+        renewed_at = loop.time() - RENEW_INTERVAL
         while self._client.gateway.endpoint == endpoint:
             self._changed.clear()
-            if loop.time() - renewed_at >= RENEW_INTERVAL:
-                if not self._lease or not await self._client.renew_lease(self._lease):
-                    self._lease, published = await self._client.grant_lease(LEASE_TIME), ""
+            is_due = loop.time() >= renewed_at + RENEW_INTERVAL - TIMER_SLACK
+            if is_due:
+                if not self._lease:
+                    await self._client.get(NODES + self.node)  # a full etcd gives none; is the member there?
+                elif not await self._client.renew_lease(self._lease):
+                    self._lease, published = "", {}
+                self._credit = next_credit(self._credit, loop.time() - renewed_at)
                 renewed_at = loop.time()
-            text = NODE.encode(await self._describe())
-            if text != published:
-                await self._client.put(NODES + self.node, text, self._lease)
-                published = text
+            if is_due or not self.is_full:
+                published = await self._publish(published)
             await asyncio.sleep(MIN_INTERVAL)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, renewed_at + RENEW_INTERVAL - loop.time())):
                     await self._changed.wait()
         raise EtcdError(f"{endpoint} does not answer")
+
+    async def _publish(self, published: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Write the state if that is due, and return the one that etcd has."""
+        state = await self._describe()
+        if not is_urgent(published, state) and published and not self.is_full:
+            if state == published or self._credit < 1:
+                return published
+            self._credit -= 1
+        try:
+            self._lease = self._lease or await self._client.grant_lease(LEASE_TIME)
+            await self._client.put(NODES + self.node, NODE.encode(state), self._lease)
+        except EtcdFull as error:
+            if not self.is_full:
+                log.warning(f"Cluster: cannot publish the state of this node: {error}; retrying")
+            self.is_full = True
+            return published
+        self.is_full = False
+        return state
 
     async def withdraw(self) -> None:
         """Remove this node at once. Raises EtcdError."""

@@ -4,6 +4,9 @@ The key is `servers/POOL/ADDRESS:PORT`, usually with a lease. The value is a JSO
 such as `weight`. The state directory gets a file for each pool, which a virtual server can include, and one
 with all fields, which templates see as `registered.POOL`. The order of the servers is the same on all nodes.
 
+A server is deregistered if its key says `"deregistered": true`, or is deleted without its lease. If the key
+ends with its lease, `decisions.lapses` decides.
+
 Key and value become a part of a configuration, which can run scripts as root. So each text has to be one word
 without any character that has a meaning there.
 """
@@ -11,30 +14,39 @@ without any character that has a meaning there.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import re
-from collections.abc import Callable, Mapping
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
-from keepalive_py.cluster.etcd import EtcdClient, Item
+from keepalive_py.cluster.decisions.lapses import Health, Lapses, Limit, settle
+from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.saved_pools import read_registered, write_registered
+from keepalive_py.cluster.saved_pools import read_lapses, read_registered, write_lapses, write_registered
 from keepalive_py.config.blocks.cluster import NAME
 from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.problem import Problem
+from keepalive_py.sources.registered import INCLUDED
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, Json
+from keepalive_py.system.stored import Format, Json, Unreadable
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["SERVER", "SERVERS", "Registrations", "parse_server"]
+__all__ = ["DEREGISTERED", "SERVER", "SERVERS", "HealthOf", "Registrations", "parse_server"]
 
 SERVERS: Final = "servers/"  # prefix of the keys
 SERVER: Final = Format(SERVERS, 1)
-GATHER_TIME: Final = 0.3  # seconds in which several changes become one reload
+GATHER_TIME: Final = 0.3  # seconds in which several changes are applied together
 # A server that is missing after a connection was lost may only not have renewed its lease yet.
 MISSING_TIME: Final = 30.0  # seconds
+REPLAY_TIME: Final = 3.0  # seconds to read the changes that this node has missed
+REVIEW_INTERVAL: Final = 2.0  # seconds between two looks at the checks of kept servers
+DEREGISTERED: Final = "deregistered"  # the field
+MAX_NAMED: Final = 5  # servers in a message
 
-INCLUDED: Final = "registered"  # directory of the files that a virtual server can include
 MAX_WEIGHT: Final = 65535
 MAX_PORT: Final = 65535
 WORD: Final = re.compile(r"[\w.:/+=,-]+", re.ASCII)
@@ -45,72 +57,212 @@ real_server {address} {port} {{
     }}
 }}
 """
+EMPTY_POOL: Final = "allow_empty\n"
+
+# Returns what the checks of this node say about these servers.
+HealthOf = Callable[[Collection[Endpoint]], Mapping[Endpoint, Health]]
 
 
 class Registrations:
-    """The known servers are in a file of the state directory, so that a restart finds them without etcd."""
+    """The known servers are in files of the state directory, so that a restart finds them without etcd.
+    `on_pools` is called when these files have changed."""
 
-    def __init__(self, state: StateDirectory, request_reload: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        state: StateDirectory,
+        on_pools: Callable[[], None],
+        health: HealthOf = lambda servers: dict.fromkeys(servers, Health.UNUSED),
+        limit: Limit = Limit(100, 0),  # noqa: B008  it is frozen
+    ) -> None:
         self.keys = Keys(SERVER, format_server)
-        self._servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
-        self._missing: set[str] = set()  # known before, but not in etcd
+        self.lapses: dict[str, Lapses] = {}  # by pool
+        self.servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
+        self._missing: set[str] = set()  # known before, but not in etcd when it was read
+        self._ended: dict[str, None] = {}  # their leases have run out, in this order; not decided yet
+        self._leases: dict[str, str] = {}  # of deleted keys, until etcd has said whether they are alive
+        self._replay_from = 0  # revision of the first change that this node has missed
         self._state = state
-        self._request_reload = request_reload
-        self._changed = asyncio.Event()
-        self._timer: asyncio.TimerHandle | None = None
+        self._on_pools = on_pools
+        self._health = health
+        self._limit = limit
+        self._is_changed = False  # since the files were written
+        self._saved_lapses: dict[str, Lapses] = {}
+        self._wake = asyncio.Event()
+        self._has_leases = asyncio.Event()
 
     async def load(self) -> None:
         """Read the servers that were known before."""
-        self._servers = await asyncio.to_thread(read_saved, self._state)
+        self.servers = await asyncio.to_thread(read_saved, self._state)
+        self._saved_lapses = await asyncio.to_thread(read_lapses, self._state)
+        for pool, lapses in self._saved_lapses.items():
+            # The checks have not run for a while, so a failure starts anew.
+            kept = {name: None for name in lapses.kept if name in self.servers}
+            self.lapses[pool] = Lapses(kept, lapses.removed)
+        self._is_changed = await asyncio.to_thread(has_blank_file, self._state)
+
+    def problems(self) -> Iterator[Problem]:
+        for pool, lapses in self.lapses.items():
+            if lapses.kept:
+                names = [name.partition("/")[2] for name in list(lapses.kept)[:MAX_NAMED]]
+                yield Problem(
+                    "registration_lost",
+                    f"{len(lapses.kept)} real server(s) have no lease, and stay while their checks pass",
+                    where=f"pool {pool}",
+                    evidence=", ".join(names) + (" and more" if len(lapses.kept) > MAX_NAMED else ""),
+                    remedy="check `keepalive-ctl register` on them, and their way to etcd; to remove one, "
+                    "put its key and delete it with etcdctl",
+                )
+
+    # ------------------------------------------------------------ keys
+
+    def on_read(self, followed: int) -> None:
+        """Note the revision up to which this node had followed etcd before it read all keys; 0: unknown."""
+        self._replay_from = (self._replay_from or followed + 1) if followed else 0
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        time_slice, is_changed = TimeSlice(), False
+        time_slice = TimeSlice()
         if is_complete:
             self.keys.unreadable.clear()
         for name, item in items.items():
-            text = self.keys.read(name, item.value)
-            self._missing.discard(name)
-            if item.value is None:
-                is_changed |= self._servers.pop(name, None) is not None
-            elif text is not None and text != self._servers.get(name):
-                self._servers[name] = text
-                is_changed = True
+            self._apply(name, item)
             await time_slice.checkpoint()
-        if is_changed:
-            self._changed.set()
         if is_complete:
             self._missing = set()
-            for name in list(self._servers):
-                if name not in items:
+            for name in list(self.servers):
+                if name not in items and name not in self._ended:
                     self._missing.add(name)
                 await time_slice.checkpoint()
-            self.close()
-            if self._missing:
-                self._timer = asyncio.get_running_loop().call_later(MISSING_TIME, self._remove_missing)
+        if self._is_changed or self._ended or self.lapses != self._saved_lapses:
+            self._wake.set()
 
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Do nothing: servers register again when their lease is gone."""
+    def _apply(self, name: str, item: Item) -> None:
+        text = self.keys.read(name, item.value)
+        if text == "" or is_deregistration(item):
+            self._remove(name)
+        elif item.value is not None:
+            self._forget_lapse(name)
+            if text is not None and text != self.servers.get(name):
+                self.servers[name], self._is_changed = text, True
+        elif name in self.servers:
+            self._ended[name] = None
+            if item.previous is not None:
+                self._leases[name] = item.previous.lease
+                self._has_leases.set()
+
+    def _remove(self, name: str) -> None:
+        self._forget_lapse(name)
+        self._is_changed |= self.servers.pop(name, None) is not None
+        self._wake.set()
+
+    def _forget_lapse(self, name: str) -> None:
+        self._missing.discard(name)
+        self._ended.pop(name, None)
+        self._leases.pop(name, None)
+        if (pool := pool_of(name)) in self.lapses:
+            self.lapses[pool] = self.lapses[pool].without(name)
+
+    async def follow(self, client: EtcdClient) -> None:
+        """Find out why keys are gone, while this node follows etcd."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._end_missing(client))
+            while True:
+                self._has_leases.clear()
+                await self._ask_leases(client)
+                await self._has_leases.wait()
+
+    async def _ask_leases(self, client: EtcdClient) -> None:
+        """A key that was deleted while its lease is alive was deleted on purpose."""
+        for name, lease in list(self._leases.items()):
+            is_alive = await client.has_lease(lease)
+            if self._leases.get(name) == lease:
+                del self._leases[name]
+                if is_alive:
+                    self._remove(name)
+
+    async def _end_missing(self, client: EtcdClient) -> None:
+        changes: dict[str, Item] = {}
+        if self._missing and self._replay_from:
+            with contextlib.suppress(TimeoutError, EtcdError):  # they may have been compacted
+                async with asyncio.timeout(REPLAY_TIME):
+                    async for _, batch in client.watch(self._replay_from, SERVERS):
+                        changes.update(batch)
+        self._replay_from = 0
+        for key, item in changes.items():
+            if (name := key.removeprefix(SERVERS)) in self._missing and is_deregistration(item):
+                self._remove(name)
+        await asyncio.sleep(MISSING_TIME)
+        self._ended.update(dict.fromkeys(sorted(self._missing)))
+        self._missing = set()
+        self._wake.set()
+
+    # ------------------------------------------------------------ pools
 
     async def run(self) -> None:
-        """Write the file and reload after changes."""
+        """Decide about servers without a key, and write the files after changes."""
         while True:
-            await self._changed.wait()
-            await asyncio.sleep(GATHER_TIME)
-            self._changed.clear()
-            if await asyncio.to_thread(save_pools, self._state, dict(self._servers)):
-                log.info(f"Cluster: {len(self._servers)} real servers are registered")
-                self._request_reload()
+            with log.guard("the registered servers"):
+                self._settle()
+                await self._save()
+            is_keeping = any(lapses.kept for lapses in self.lapses.values())
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(REVIEW_INTERVAL if is_keeping else None):
+                    await self._wake.wait()
+                await asyncio.sleep(GATHER_TIME)
+            self._wake.clear()
 
-    def close(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def _settle(self) -> None:
+        names = [*(name for lapses in self.lapses.values() for name in lapses.kept), *self._ended]
+        self._ended = {}
+        if not names:
+            return
+        endpoints = {name: parse_server(name.partition("/")[2]) for name in names}
+        health, sizes = self._health(set(endpoints.values())), Counter(map(pool_of, self.servers))
+        pools: dict[str, dict[str, Health]] = {}
+        for name, endpoint in endpoints.items():
+            pools.setdefault(pool_of(name), {})[name] = health[endpoint]
+        for pool, states in pools.items():
+            before = self.lapses.get(pool, Lapses())
+            self.lapses[pool], leaving = settle(before, states, sizes[pool], self._limit, time.time())
+            for name in leaving:
+                del self.servers[name]
+                self._missing.discard(name)
+                self._is_changed = True
+            if count := len(self.lapses[pool].kept.keys() - before.kept.keys()):
+                log.warning(
+                    f"Cluster: {count} real server(s) of pool {pool} have lost their lease, more than "
+                    "max_lease_removals allows; keeping them while their checks pass"
+                )
 
-    def _remove_missing(self) -> None:
-        for name in self._missing:
-            del self._servers[name]
-        self._missing = set()
-        self._changed.set()
+    async def _save(self) -> None:
+        """Save the count of removals first: a crash must not allow more of them."""
+        lapses, servers = dict(self.lapses), dict(self.servers) if self._is_changed else None
+        self._is_changed = False
+        if lapses != self._saved_lapses:
+            await asyncio.to_thread(write_lapses, self._state, lapses)
+            self._saved_lapses = lapses
+        if servers is not None and await asyncio.to_thread(save_pools, self._state, servers):
+            log.info(f"Cluster: {len(servers)} real servers are registered")
+            self._on_pools()
+
+
+def pool_of(name: str) -> str:
+    return name.partition("/")[0]
+
+
+def is_deregistration(item: Item) -> bool:
+    """Return whether a change is a deletion that does not come from the end of a lease."""
+    before = item.previous
+    if before is None:
+        return False
+    with contextlib.suppress(Unreadable):
+        if SERVER.decode(before.value or "{}", lambda value: value.get(DEREGISTERED) is True):
+            return True
+    return before.lease == NO_LEASE
+
+
+def has_blank_file(state: StateDirectory) -> bool:
+    """Earlier releases wrote nothing into the file of an empty pool."""
+    return any(state.read(f"{INCLUDED}/{name}") == b"" for name in state.names(INCLUDED))
 
 
 def read_saved(state: StateDirectory) -> dict[str, str]:
@@ -123,7 +275,9 @@ def read_saved(state: StateDirectory) -> dict[str, str]:
 
 
 def format_server(name: str, fields: Json) -> str:
-    """Return the server as JSON text. Raises ValueError."""
+    """Return the server as JSON text, or "" if it is deregistered. Raises ValueError."""
+    if fields.get(DEREGISTERED) is True:
+        return ""
     pool, _, endpoint = name.partition("/")
     server = parse_server(endpoint)
     if not NAME.fullmatch(pool):
@@ -151,7 +305,7 @@ def save_pools(state: StateDirectory, servers: Mapping[str, str]) -> bool:
         pools.setdefault(name.partition("/")[0], []).append(servers[name])
     included = {f"{pool}.conf": "".join(map(format_block, texts)).encode() for pool, texts in pools.items()}
     for name in {*included, *state.names(INCLUDED)}:
-        file, content = f"{INCLUDED}/{name}", included.get(name, b"")
+        file, content = f"{INCLUDED}/{name}", included.get(name, EMPTY_POOL.encode())
         if state.read(file) != content:
             state.write(file, content)
     return write_registered(state, pools)

@@ -1,47 +1,45 @@
-"""Bring new versions of the shared configuration file to the nodes, one after the other.
-
-No node leads. Each one sees the newest version and what the others run, and takes it when its turn has come:
-first the node where it was published, then the others by name. A version that fails on a node is marked, and
-no other node takes it. If some have taken it already, the failed node publishes the previous version again.
-"""
+"""Bring new versions of the shared configuration file to the nodes. `decisions.turns` has the rules."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py import dataclasses
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item
+from keepalive_py.cluster.decisions import turns
+from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Version
+from keepalive_py.cluster.etcd import ABSENT, EtcdError, Item
 from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.ledger import Change, Ledger
+from keepalive_py.cluster.local_version import FILE, LocalVersion
 from keepalive_py.cluster.nodes import Nodes
 from keepalive_py.cluster.switch import FileSwitch
-from keepalive_py.cluster.versions import Version, Versions, pack, parse_version
+from keepalive_py.cluster.trials import Trials
+from keepalive_py.cluster.versions import Versions, digest_of, pack, parse_version
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.control.http.errors import ApiError, bad_request, not_found
-from keepalive_py.sources.files import content_of
+from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
+from keepalive_py.dataclasses import replace
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, Json, typed
+from keepalive_py.system.stored import Format
 
-__all__ = ["CONFIGURATION", "Rollout"]
+__all__ = ["CONFIGURATION", "FILE", "Rollout"]
 
 CONFIGURATION: Final = "configuration"  # the key of the newest version
 VALUE: Final = Format(CONFIGURATION, 1)
-FILE: Final = Format("cluster_version.json", 2)
 RETRY_INTERVAL: Final = 1.0  # seconds
 
 
 class Rollout:
-    """`running` is the number of the version that this node runs, 0: none. `publish` raises ApiError,
-    EtcdError."""
+    """`publish` raises ApiError, EtcdError."""
 
     def __init__(
         self,
         block: Cluster,
         node: str,
-        client: EtcdClient,
+        ledger: Ledger,
         versions: Versions,
         nodes: Nodes,
         switch: FileSwitch,
@@ -49,168 +47,246 @@ class Rollout:
     ) -> None:
         self.newest: Version | None = None
         self.keys = Keys(VALUE, parse_version)
-        self.running = 0
+        self.local = LocalVersion(state, block.name)
         self.changed = asyncio.Event()  # it may be the turn of this node now
         self.on_running: Callable[[], None] = lambda: None  # this node runs another version
-        self._revision = 0  # of the key
         self._block = block
         self._node = node
-        self._client = client
+        self._ledger = ledger
         self._versions = versions
         self._nodes = nodes
         self._switch = switch
-        self._state = state
-
-    # ------------------------------------------------------------ keys
+        self._trials = Trials(block, switch, self.local)
+        self._is_history_checked = False
+        self._obstacle = ""  # why the last step failed
+        self._publishing = asyncio.Lock()
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         if "" in items or is_complete:
-            item = items.get("", Item(None, 0))
-            self.newest, self._revision = self.keys.read("", item.value), item.revision
+            self.newest = self.keys.read("", items.get("", ABSENT).value)
+            self._is_history_checked = False
             self.changed.set()
 
-    async def repair(self, client: EtcdClient, items: Mapping[str, Item], seen_at: float) -> None:
-        """Write the newest version again if this node runs it and etcd has lost it."""
-        item, version = items.get("", Item(None, 0)), self.newest
-        theirs = self.keys.read("", item.value)
-        if self.keys.unreadable:
-            return
-        if version is not None and version.number == self.running > (theirs.number if theirs else 0):
-            packed = await pack(await asyncio.to_thread(content_of, self._block.config_file))
-            if await client.replace(CONFIGURATION, item.revision, VALUE.encode(version.as_json())):
-                await self._versions.put(version, packed)
+    def _progress(self) -> Progress:
+        running, failed = self.local.running, self.local.failed
+        return Progress(
+            running.identity if running else Identity(), failed.identity if failed else Identity()
+        )
+
+    def describe(self) -> dict[str, Any]:
+        """Return the fields that this node publishes."""
+        if not self._block.config_file:
+            return {"version_running": None}
+        progress = self._progress()
+        return {
+            "version_running": progress.running.number,
+            "version_created_at": progress.running.created_at,
+            "version_failed": list(progress.failed) if self.local.failed else None,
+        }
+
+    def problems(self) -> Iterator[Problem]:
+        path, failed = self._block.config_file, self.local.failed
+        wanted = turns.target(self.newest) if self.newest else None
+        if failed is not None and wanted is not None and failed.identity.matches(wanted.identity):
+            what = f"version {failed.number} of the cluster failed on this node, which runs an older one"
+            remedy = (
+                f"remove the cause, then run `keepalive-ctl cluster config put --version {failed.number}`"
+            )
+            yield Problem("version_failed", what, path, failed.failure, remedy)
+        if self._obstacle:
+            remedy = "see `keepalive-ctl cluster status`; `cluster config put --force` publishes a file anew"
+            yield Problem("version_waits", "the newest version has to wait", path, self._obstacle, remedy)
+        if self.local.edit:
+            what = "a version of the cluster has replaced an edit that was not published"
+            remedy = "make the edit again, and run `keepalive-ctl cluster config put`"
+            yield Problem("edit_replaced", what, path, f"a copy is in {self.local.edit}", remedy)
 
     # ------------------------------------------------------------ this node
 
     async def run(self) -> None:
         """Take each version when it is the turn of this node."""
-        self.running = await asyncio.to_thread(lambda: self._state.load(FILE, self._parse_running) or 0)
-        while True:
-            await self.changed.wait()
+        local, is_resumed = self.local, False
+        if local.failed is not None and local.failed.is_complete and local.trial is None:
+            local.failed = None  # the others run it, so the cause was here, and a restart may have removed it
+        while self._block.config_file:
             self.changed.clear()
-            version = self.newest
-            if version is None or not self._block.config_file:
-                continue
             try:
-                await (self._go_back(version) if version.failure else self._advance(version))
-            except (EtcdError, OSError) as error:
-                log.warn_ratelimited(f"Cluster: version {version.number} has to wait: {error}; retrying")
+                if not is_resumed or (local.trial is not None and local.failed is not None):
+                    await self._trials.resume()
+                    is_resumed = True
+                if self.newest is not None:
+                    await self._step(self.newest)
+                self._obstacle = ""
+            except (EtcdError, OSError, ApiError) as error:
+                self._obstacle = str(error)
+                log.warn_ratelimited(f"Cluster: the newest version has to wait: {error}; retrying")
                 await asyncio.sleep(RETRY_INTERVAL)
-                self.changed.set()
+            else:
+                await self.changed.wait()
 
-    def _parse_running(self, saved: Json) -> int:
-        return typed(saved["version"], int) if typed(saved["cluster"], str) == self._block.name else 0
-
-    async def _advance(self, version: Version) -> None:
-        """Take a version if it is the turn of this node. The last one marks it as complete."""
-        nodes = self._nodes.by_name
-        order = sorted(
-            (name for name, node in nodes.items() if node.get("version_running") is not None),
-            key=lambda name: (name != version.node, name),
-        )
-        if self._node not in order:
+    async def _step(self, newest: Version) -> None:
+        nodes = self._nodes.progress()
+        if self._node not in nodes:
             return
-        waiting = [name for name in order if nodes[name]["version_running"] < version.number]
-        # Without the first node it is unknown whether the version works: it may be away because of it.
-        is_turn = waiting[:1] == [self._node] and (version.is_complete or order[0] == version.node)
-        if version.number > self.running and (version.at_once or is_turn):
-            await self._take(version)
-        elif not waiting and not version.is_complete and order[-1] == self._node:
-            complete = dataclasses.replace(version, is_complete=True)
-            if await self._client.replace(CONFIGURATION, self._revision, VALUE.encode(complete.as_json())):
-                await self._versions.describe(complete)
+        if not self._is_history_checked:
+            await self._check_history(newest)
+        await self._note_completion(newest)
+        if good := turns.unnamed_good(newest, self.local.running):
+            await self._go_back(newest, good)
+            return
+        step = turns.next_step(self._node, newest, {**nodes, self._node: self._progress()})
+        wanted, failed = turns.target(newest), self.local.failed
+        if step is Step.TAKE and wanted is not None:
+            content = await self._content(wanted)
+            if self.newest is not newest:
+                return
+            await self._trials.run(wanted, content)
+            self.on_running()
+            self.changed.set()
+        elif step is Step.REPORT and failed is not None:
+            await self._mark(newest, replace(newest, failure=f"{self._node}: {failed.failure}"))
+        elif step is Step.COMPLETE:
+            await self._mark(newest, replace(newest, is_complete=True))
+        elif step is Step.GO_BACK and wanted is not None:
+            await self._go_back(newest, wanted)
 
-    async def _take(self, version: Version) -> None:
-        content = await self._versions.content(version.number)
+    async def _note_completion(self, newest: Version) -> None:
+        running, good = self.local.running, turns.last_good(newest)
+        if running and good and not running.is_complete and running.identity == good.identity:
+            self.local.running = replace(running, is_complete=True)
+            await self.local.save()
+
+    async def _check_history(self, newest: Version) -> None:
+        """Give etcd the files that it has lost, and fetch the running one if an earlier release took it."""
+        running = self.local.running
+        if running is not None and not running.digest:
+            content = await self._versions.content(running.number)
+            if content is not None:
+                known = newest if newest.number == running.number else running
+                self.local.running = replace(known, digest=digest_of(content))
+                await self.local.save(content)
+        good = turns.last_good(replace(newest, is_complete=False))
+        if good is not None and running is not None and running.identity == good.identity:
+            good = replace(running, is_complete=True)  # which has its author, too
+        for version in (newest, good):
+            if version is not None and (content := await self.local.text(version.digest)) is not None:
+                await self._versions.restore(version, content)
+        self._is_history_checked = self.newest is newest
+
+    async def _content(self, version: Version) -> bytes:
+        content = await self.local.text(version.digest)
         if content is None:
+            content = await self._versions.content(version.number)
+        if content is None or version.digest not in ("", digest_of(content)):
             raise EtcdError(f"etcd has no file of version {version.number}")
-        log.info(f"Cluster: applying version {version.number} of {self._block.config_file}")
-        path = self._block.config_file
-        previous = await self._versions.content(self.running) if self.running else None
-        if previous is None:
-            present = await asyncio.to_thread(content_or_none, path)
-            previous = present if present != content else None
-        failure = await self._switch.apply(path, content, previous, self._block.settle_time)
-        if failure:
-            await self._report_failure(version, failure)
-            return
-        self.running = version.number
-        self.on_running()
-        value = {"cluster": self._block.name, "version": self.running}
-        await asyncio.to_thread(self._state.save, FILE, value)
+        return content
 
-    async def _report_failure(self, version: Version, failure: str) -> None:
-        failed = dataclasses.replace(version, failure=f"{self._node}: {failure}")
-        log.logger.error(f"Cluster: version {version.number} stops here: {failure}", kind="rollout_stopped")
-        if self.newest is None or self.newest.number != version.number:
-            await self._versions.describe(failed)  # a newer one was published meanwhile
-            return
-        self.newest = failed  # until the key arrives; another attempt would fail again
-        if await self._client.replace(CONFIGURATION, self._revision, VALUE.encode(failed.as_json())):
-            await self._versions.describe(failed)
+    async def _mark(self, version: Version, marked: Version) -> None:
+        await self._replace(version, Change(_encode(marked), also=self._versions.writes(marked)))
 
-    async def _go_back(self, failed: Version) -> None:
-        """Publish the previous version again if this node stopped a version that others have taken. If that
-        fails as well, the nodes stay as they are."""
-        is_taken = failed.at_once or failed.node != self._node
-        if failed.is_complete or not failed.previous or not is_taken:
-            return
-        if not failed.failure.startswith(f"{self._node}: "):
-            return
-        item, content = await self._read_newest(), await self._versions.content(failed.previous)
-        if content is not None and item.revision == self._revision:
-            log.warning(f"Cluster: all nodes go back from version {failed.number} to {failed.previous}")
-            reason = f"back to version {failed.previous}"
-            version = Version(failed.number + 1, "the cluster", reason, time.time(), self._node)
-            await self._publish(item, content, version)
+    async def _replace(self, version: Version, change: Change) -> None:
+        """Write a change unless the newest version has changed meanwhile."""
+        await self._ledger.change(
+            CONFIGURATION, lambda value: change if self.keys.read("", value) == version else None
+        )
+
+    async def _go_back(self, failed: Version, good: Version) -> None:
+        """Publish the last good version again. If that fails as well, it is not published a third time."""
+        content = await self._content(good)
+        log.warning(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
+        reason = f"back to version {good.number}"
+        draft = Version(
+            0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)
+        )
+        version = replace(turns.following(good, [failed.number, *self._numbers()], draft), previous=0)
+        writes = self._versions.writes(version, await pack(content))
+        await self._replace(failed, Change(_encode(version), also=writes))
+
+    def _numbers(self) -> list[int]:
+        return [each.running.number for each in (*self._nodes.progress().values(), self._progress())]
 
     # ------------------------------------------------------------ requests
 
     async def publish(self, request: Mapping[str, Any], by: str) -> dict[str, Any]:
         """Publish the file of this node, or an older version, for all nodes."""
-        path = self._block.config_file
-        if not path:
+        if not self._block.config_file:
             raise bad_request("no-file", "the cluster block names no `config_file`")
-        item = await self._read_newest()
-        newest = self.keys.read("", item.value) or Version(0)
-        if error := self.keys.unreadable.get(""):
-            raise ApiError(409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`")
-        if request["version"]:
-            content = await self._versions.content(request["version"])
+        async with self._publishing:
+            # Before the file is read: a version that arrives meanwhile is not its base.
+            trial = self.local.trial
+            base = trial.version if trial is not None and self._switch.is_in_use else self.local.running
+            content = await self._requested_content(request["version"])
+            is_checked = not request["version"] and not request.get("force")
+            draft = Version(
+                0, by, request["reason"], round(time.time(), 3), self._node, request["at_once"],
+                digest=digest_of(content),
+            )  # fmt: skip
+            if is_checked:
+                self._refuse_replaced_edit(draft, base)
+            packed, version = await pack(content), draft
+
+            def choose(value: str | None) -> Change | None:
+                nonlocal version
+                newest = self.keys.read("", value)
+                if error := self.keys.unreadable.get(""):
+                    hint = "see `keepalive-ctl status`"
+                    raise ApiError(409, "unreadable", f"the newest version is {error}", hint)
+                if newest is not None and _is_repeated(draft, newest):
+                    version = newest
+                    return None
+                if is_checked and newest is not None and not turns.is_based_on(newest, base):
+                    raise _outdated(newest, base)
+                version = turns.following(newest, self._numbers(), draft)
+                return Change(_encode(version), draft.created_at, also=self._versions.writes(version, packed))
+
+            self.local.offered = draft.digest
+            await self.local.save(content)
+            await self._ledger.change(CONFIGURATION, choose)
+            if self.local.edit:
+                self.local.edit = ""
+                await self.local.save()
+            return version.as_json()
+
+    async def _requested_content(self, number: int | None) -> bytes:
+        if number:
+            content = await self._versions.content(number)
             if content is None:
-                raise not_found("version", str(request["version"]))
-        else:
-            content = await asyncio.to_thread(content_of, path)
-        version = Version(
-            number=newest.number + 1,
-            by=by,
-            reason=request["reason"],
-            created_at=round(time.time(), 3),
-            node=self._node,
-            at_once=request["at_once"],
-            previous=newest.number if newest.is_complete else newest.previous,
-        )
-        if not await self._publish(item, content, version):
+                raise not_found("version", str(number))
+            return content
+        content = await asyncio.to_thread(self._switch.read, self._block.config_file)
+        if content is None:
+            raise unavailable(f"{self._block.config_file}: No such file or directory")
+        return content
+
+    def _refuse_replaced_edit(self, draft: Version, base: Version | None) -> None:
+        if self.local.edit and base is not None and base.digest == draft.digest:
             raise ApiError(
-                409, "changed", "another version was published at the same time: compare and repeat"
+                409,
+                "changed",
+                f"version {base.number} has replaced an edit of {self._block.config_file}",
+                f"a copy is in {self.local.edit}: make the edit again, or force it",
             )
-        return version.as_json()
 
-    async def _read_newest(self) -> Item:
-        return (await self._client.read(CONFIGURATION)).items.get(CONFIGURATION, Item(None, 0))
 
-    async def _publish(self, item: Item, content: bytes, version: Version) -> bool:
-        """Return False if the newest version is no longer `item`."""
-        packed = await pack(content)
-        # The nodes wait for the content. In the other order, two publishers could mix their files.
-        if not await self._client.replace(CONFIGURATION, item.revision, VALUE.encode(version.as_json())):
-            return False
-        await self._versions.put(version, packed)
+def _is_repeated(draft: Version, newest: Version) -> bool:
+    """Return whether an earlier attempt has published the same, and the nodes are still taking it."""
+    if (draft.node, draft.created_at) == (newest.node, newest.created_at):
         return True
+    is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)
+    return is_same and not newest.failure and not newest.is_complete
 
 
-def content_or_none(path: str) -> bytes | None:
-    try:
-        return content_of(path)
-    except FileNotFoundError:
-        return None
+def _outdated(newest: Version, base: Version | None) -> ApiError:
+    wanted = turns.target(newest) or newest
+    has = f"version {base.number}" if base else "no version"
+    return ApiError(
+        409,
+        "changed",
+        f"the file of this node is based on {has}, and the cluster has version {wanted.number}",
+        "compare with `keepalive-ctl cluster config diff`, and edit it when this node has that version; "
+        "or force it",
+    )
+
+
+def _encode(version: Version) -> str:
+    return VALUE.encode(version.as_json())

@@ -6,12 +6,13 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from keepalive_py.cluster.decisions.lapses import Lapses
 from keepalive_py.net import parse_address
 from keepalive_py.sources.registered import Pools
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-__all__ = ["read_registered", "write_registered"]
+__all__ = ["read_lapses", "read_registered", "write_lapses", "write_registered"]
 
 
 class PoolsFormat(Format):
@@ -27,6 +28,7 @@ class PoolsFormat(Format):
 
 
 FILE: Final = PoolsFormat("registered.json", 2)
+LAPSES: Final = Format("registered_lapses.json", 1)
 
 
 def read_registered(state: StateDirectory) -> Pools:
@@ -41,6 +43,25 @@ def write_registered(state: StateDirectory, pools: Mapping[str, Sequence[str]]) 
     marked, separator = {f"{FILE.marker} {FILE.version}": (), **pools}, ",\n"
     parts = [f"{json.dumps(pool)}: [{separator.join(texts)}]" for pool, texts in marked.items()]
     return state.write(FILE.name, f"{{{', '.join(parts)}}}\n".encode())
+
+
+def read_lapses(state: StateDirectory) -> dict[str, Lapses]:
+    return state.load(LAPSES, _parse_lapses) or {}
+
+
+def write_lapses(state: StateDirectory, pools: Mapping[str, Lapses]) -> bool:
+    value = {pool: {"kept": list(each.kept), "removed": each.removed} for pool, each in pools.items()}
+    return state.save(LAPSES, {"pools": value})
+
+
+def _parse_lapses(saved: Json) -> dict[str, Lapses]:
+    return {
+        pool: Lapses(
+            {typed(name, str): None for name in value["kept"]},
+            {name: float(at) for name, at in value["removed"].items()},
+        )
+        for pool, value in saved["pools"].items()
+    }
 
 
 def _parse(saved: Json) -> list[tuple[str, Json]]:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import stat
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Set
 from typing import Final
 
 from keepalive_py.control.backend import Configurations
@@ -14,7 +14,6 @@ from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.sources.files import content_of
-from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
 
 __all__ = ["FileSwitch"]
@@ -27,7 +26,10 @@ MAX_NAMED: Final = 5  # virtual servers in a message
 
 class FileSwitch:
     """`services` and `configuration` are those of this node. `run_new_checks` starts the checks that have not
-    run yet: with a long `delay_loop` their results would come too late."""
+    run yet: with a long `delay_loop` their results would come too late.
+
+    `is_in_use` outlasts a change of the `cluster` block: a trial without it began in another process.
+    """
 
     def __init__(
         self,
@@ -35,48 +37,61 @@ class FileSwitch:
         configuration: Configurations,
         run_new_checks: Callable[[], Awaitable[list[CheckerState]]],
     ) -> None:
+        self.is_in_use = False
         self._services = services
         self._configuration = configuration
         self._run_new_checks = run_new_checks
 
-    async def apply(self, path: str, content: bytes, previous: bytes | None, settle_time: float) -> str:
-        """Write the file and reload. Returns "" if all services keep their quorum for `settle_time` seconds.
+    def generation(self) -> int:
+        """Return the number of the running configuration; 0 if it is not saved."""
+        return int(self._configuration.status()["generation"] or 0)
 
-        Otherwise undo it and return the reason. `previous`: the content to go back to; None: unknown, so the
-        previous generation runs again while the file keeps the new text."""
-        generation, before = self._configuration.status()["generation"], self._with_quorum()
+    def with_quorum(self) -> set[str]:
+        return {vs_name(service.vs) for service in self._services() if service.quorum_up}
+
+    def read(self, path: str) -> bytes | None:
+        """Return None if there is no such file. Blocks, and raises OSError."""
+        try:
+            return content_of(path)
+        except FileNotFoundError:
+            return None
+
+    async def apply(self, path: str, content: bytes, before: Set[str], settle_time: float) -> str:
+        """Write the file and reload. Returns "" if the virtual servers `before` keep their quorum for
+        `settle_time` seconds, else the reason."""
         try:
             await asyncio.to_thread(replace_content, path, content)
-            refusal = await self._reload()
-            failure = refusal or await self._find_lost_quorum(before, settle_time)
-            if failure and previous is not None:
-                log.warning(f"Cluster: going back to the previous {path}: {failure}")
-                await asyncio.to_thread(replace_content, path, previous)
-                await self._reload()
-            elif failure and not refusal and generation is not None:
-                log.warning(f"Cluster: going back to generation {generation}: {failure}")
-                await self._configuration.rollback(generation)
         except OSError as error:
             return f"{error.filename or path}: {error.strerror}"
-        return failure
+        return await self._reload() or await self._find_lost_quorum(before, settle_time)
 
-    async def _reload(self) -> str:
+    async def undo(self, path: str, previous: bytes | None, generation: int) -> None:
+        """Go back to the `previous` content. If it is unknown, the `generation` runs again while the file
+        keeps the new text. Raises OSError."""
+        if previous is not None:
+            await asyncio.to_thread(replace_content, path, previous)
+            if await self._reload() and self._configuration.status()["pending_confirmation"]:
+                await self._reload(confirm=True)  # it removes only what the trial has added
+        elif generation and generation != self.generation():
+            await self._configuration.rollback(generation)
+
+    async def _reload(self, *, confirm: bool = False) -> str:
         """Reload, and return why it was refused, or ""."""
-        status = await self._configuration.apply(confirm=False)
+        status = await self._configuration.apply(confirm=confirm)
         while status["reloading"]:
             await asyncio.sleep(POLL_INTERVAL)
             status = self._configuration.status()
         refused = status["refused"]
         return f"reload refused: {refused['why']}" if refused else ""
 
-    async def _find_lost_quorum(self, before: set[str], settle_time: float) -> str:
+    async def _find_lost_quorum(self, before: Set[str], settle_time: float) -> str:
         loop = asyncio.get_running_loop()
         pending = await self._run_new_checks()
         end = loop.time() + settle_time
         limit = end + MAX_CHECK_TIME
         while True:
             without = {vs_name(service.vs) for service in self._services() if not service.quorum_up}
-            lost = sorted(before & without)
+            lost = sorted(without & before)
             if lost:
                 more = f" and {len(lost) - MAX_NAMED} more" if len(lost) > MAX_NAMED else ""
                 return f"quorum lost by {', '.join(lost[:MAX_NAMED])}{more}"
@@ -84,9 +99,6 @@ class FileSwitch:
             if loop.time() >= (limit if pending else end):
                 return ""
             await asyncio.sleep(POLL_INTERVAL)
-
-    def _with_quorum(self) -> set[str]:
-        return {vs_name(service.vs) for service in self._services() if service.quorum_up}
 
 
 def replace_content(path: str, content: bytes) -> None:

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import hashlib
 import zlib
-from typing import Any, Final
+from typing import Final
 
-from keepalive_py.cluster.etcd import EtcdClient
+from keepalive_py.cluster.decisions.turns import Version
+from keepalive_py.cluster.etcd import EtcdClient, Write
 from keepalive_py.cluster.keys import Keys, parse_record
 from keepalive_py.control.http.errors import ApiError
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.system import log
 from keepalive_py.system.stored import Format, Json
 
-__all__ = ["Version", "Versions", "pack", "parse_version"]
+__all__ = ["Version", "Versions", "digest_of", "pack", "parse_version"]
 
 MAX_VERSIONS: Final = 50  # older ones are deleted
 MAX_SIZE: Final = 1_400_000  # bytes of a compressed text in base64; etcd's --max-request-bytes is 1.5 MiB
@@ -22,23 +23,8 @@ TEXT, DESCRIPTION = "text/", "version/"  # prefixes of the keys, before the numb
 VALUE: Final = Format(DESCRIPTION, 1)  # its version is also that of the text
 
 
-@dataclass(frozen=True, slots=True)
-class Version:
-    """`node` is where it was published. `failure` says on which node it failed and why: no other node takes
-    it then. `is_complete`: all nodes took it. `previous`: the version to go back to, 0: none."""
-
-    number: int
-    by: str = ""
-    reason: str = ""
-    created_at: float = 0.0
-    node: str = ""
-    at_once: bool = False
-    failure: str = ""
-    previous: int = 0
-    is_complete: bool = False
-
-    def as_json(self) -> dict[str, Any]:
-        return asdict(self)
+def digest_of(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:32]
 
 
 def parse_version(_name: str, value: Json) -> Version:
@@ -62,16 +48,25 @@ class Versions:
         self.keys = Keys(VALUE, parse_version)
         self._client = client
 
-    async def put(self, version: Version, packed: str) -> None:
-        """Save a version with its content from `pack`, and delete one that is too old."""
-        await self._client.put(f"{TEXT}{version.number:08}", packed)
-        await self.describe(version)
-        for prefix in (TEXT, DESCRIPTION):
-            await self._client.delete(f"{prefix}{max(version.number - MAX_VERSIONS, 0):08}")
+    def writes(self, version: Version, packed: str | None = None) -> list[Write]:
+        """Return what saves the description of a version, and its content from `pack`. With the content, a
+        version that is too old is deleted."""
+        prefix, number = self._client.prefix, version.number
+        writes = [Write(f"{prefix}{DESCRIPTION}{number:08}", VALUE.encode(version.as_json()))]
+        if packed is not None:
+            writes.append(Write(f"{prefix}{TEXT}{number:08}", packed))
+            old = number - MAX_VERSIONS
+            if old > 0 and old != version.good:
+                writes += [Write(f"{prefix}{kind}{old:08}", None) for kind in (TEXT, DESCRIPTION)]
+        return writes
 
-    async def describe(self, version: Version) -> None:
-        """Save what is known about a version."""
-        await self._client.put(f"{DESCRIPTION}{version.number:08}", VALUE.encode(version.as_json()))
+    async def restore(self, version: Version, content: bytes) -> None:
+        """Save a version again if etcd has lost it."""
+        name = f"{DESCRIPTION}{version.number:08}"
+        item = await self._client.get(name)
+        saved = self.keys.read(f"{version.number:08}", item.value)
+        if item.value is None or (saved is not None and not saved.identity.matches(version.identity)):
+            await self._client.commit({name: item.revision}, self.writes(version, await pack(content)))
 
     async def all(self) -> list[Version]:
         """Return the versions, the newest first."""

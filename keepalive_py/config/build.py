@@ -336,7 +336,7 @@ def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildC
     return BuildContext(
         groups=values.get("groups", {}),
         local_groups=values.get("local_address_groups", {}),
-        service_defaults=defaults,
+        service_defaults={**defaults, "allow_empty": global_defs.allow_empty},
         server_defaults={**defaults, "log_all_failures": global_defs.checker_log_all_failures},
     )
 

@@ -95,3 +95,9 @@ class Configurations(Protocol):
 
     async def rollback(self, number: int) -> Json:
         """Reload with a saved generation instead of the files."""
+
+    def update_pools(self) -> None:
+        """Give the running configuration the registered servers of now."""
+
+    def refused_pools(self) -> dict[str, str]:
+        """Return the pools whose change the running configuration does not accept, with the reason."""

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -14,6 +15,7 @@ from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.membership import NodeParts
 from keepalive_py.cluster.nodes import NodeDescription
+from keepalive_py.cluster.server_health import health_of
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.reconcile import DriftPolicy
@@ -153,7 +155,16 @@ def create_components(
     )
     switch = FileSwitch(lambda: balancer.services, configurations, lambda: run_new_checks(balancer))
     cluster = ClusterComponent(
-        NodeParts(balancer.overrides, description, switch, state, request_reload, replicator.on_nodes)
+        NodeParts(
+            balancer.overrides,
+            description,
+            switch,
+            state,
+            configurations,
+            replicator.on_nodes,
+            lambda endpoints: health_of(balancer.services, endpoints),
+            lambda: node.drains.of(None, time.time()),
+        )  # fmt: skip
     )
     node.on_change = lambda: cluster.on_events(())
     return [

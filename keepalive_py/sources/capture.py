@@ -12,6 +12,7 @@ from typing import Any
 
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.sources.registered import TemplateInputs
 
 __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 
@@ -19,13 +20,15 @@ __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 @dataclass(frozen=True)
 class ConfigSnapshot:
     """`main` and `extra`: the first paths that were read; `texts` and `problems`: the result for each
-    path; `matches`: the paths of each pattern."""
+    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`; they are
+    not saved."""
 
     main: str
     extra: str | None = None
     texts: Mapping[str, bytes] = field(default_factory=dict)
     problems: Mapping[str, SourceProblem] = field(default_factory=dict)
     matches: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    inputs: TemplateInputs | None = field(default=None, compare=False)
 
     @cached_property
     def digest(self) -> str:
@@ -91,8 +94,8 @@ class RecordingSource:
         self._matches[pattern] = tuple(paths)
         return paths
 
-    def capture(self, main: str, extra: str | None) -> ConfigSnapshot:
-        return ConfigSnapshot(main, extra, self._texts, self._problems, self._matches)
+    def capture(self, main: str, extra: str | None, inputs: TemplateInputs | None = None) -> ConfigSnapshot:
+        return ConfigSnapshot(main, extra, self._texts, self._problems, self._matches, inputs)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.tools.render import SourceLines
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.registered import TemplateInputs
 
 __all__ = ["Rendered", "SourceLine", "TemplateError", "name_of"]
 
@@ -53,6 +54,7 @@ class Rendered:
     files: tuple[str, ...] = ()
     error: Diagnostic | None = None
     places: list[SourceLine | None] = field(default_factory=list)
+    inputs: TemplateInputs | None = None
     _files: FileSystem = field(default_factory=FileSystem)
     _lines: SourceLines = field(default_factory=lambda: SourceLines(FileSystem()))
 

@@ -25,9 +25,9 @@ from jinja2.loaders import split_template_path
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 from keepalive_py.sources.quoting import FILTERS
-from keepalive_py.sources.registered import Pools
+from keepalive_py.sources.registered import ALLOW_EMPTY, Pools, is_empty_used
 from keepalive_py.sources.rendered import Rendered, SourceLine, TemplateError, name_of
-from keepalive_py.sources.values import schema_of, text_of, values_of
+from keepalive_py.sources.values import exists, schema_of, text_of, values_of
 
 __all__ = ["TemplateError", "rendered"]
 
@@ -42,15 +42,18 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     """Render a template. Mistakes of the operator are in `error` of the result."""
     workshop = _Workshop(template)
     result = Rendered(name_of(template), files=(template,))
+    pools = Pools(registered or {})
     try:
         variables = {
-            "registered": registered or Pools(),
+            "registered": pools,
             **values_of(values, schema_of(template)),
             "node": node,
         }
         result.text = workshop.run(variables)
         result.places = workshop.places(variables, result.text)
         _judge_characters(result)
+        if is_empty_used(pools):
+            result.text += ALLOW_EMPTY
     except TemplateError as error:
         result.text, result.error = "", error.diagnostic()
     result.files = tuple(dict.fromkeys([template, *workshop.files, *([values] if values else [])]))
@@ -159,7 +162,7 @@ class _Loading(jinja2.FileSystemLoader):
 
     def get_source(self, environment: jinja2.Environment, template: str) -> Any:
         path = os.path.normpath(os.path.join(self.searchpath[0], *split_template_path(template)))
-        if not os.path.isfile(path):
+        if not exists(path):
             raise jinja2.TemplateNotFound(template)
         if path not in self.workshop.files:
             self.workshop.files.append(path)

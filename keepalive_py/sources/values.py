@@ -6,6 +6,7 @@ import json
 import os
 import re
 from collections import Counter
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,12 +20,14 @@ from keepalive_py.sources.values_schema import KeyPath, WrongValue, checked, key
 __all__ = ["schema_of", "text_of", "values_of"]
 
 SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
+# Texts by path that are used in place of the files. Those of other files are added when they are read.
+TEXTS: Final[ContextVar[dict[str, str] | None]] = ContextVar("texts", default=None)
 BUNDLED: Final = Path(__file__).parent / "templates"
 
 
 def schema_of(template: str) -> dict[str, Any] | None:
     """Return the schema that a template declares."""
-    text = text_of(template) if os.path.isfile(template) else ""
+    text = text_of(template) if exists(template) else ""
     if (match := SCHEMA.search(text)) is None:
         return None
     lines_before = text.count("\n", 0, match.start())
@@ -97,9 +100,18 @@ def _position(text: str, path: KeyPath) -> tuple[int, int]:
     return (place.start_mark.line + 1, place.start_mark.column + 1) if place else (1, 1)
 
 
+def exists(path: str) -> bool:
+    return path in (TEXTS.get() or ()) or os.path.isfile(path)
+
+
 def text_of(path: str) -> str:
+    texts = TEXTS.get()
     try:
-        return clean_text(content_of(path))
+        if texts is None:
+            return clean_text(content_of(path))
+        if path not in texts:
+            texts[path] = clean_text(content_of(path))
+        return texts[path]
     except (OSError, UnicodeDecodeError) as error:
         raise TemplateError(_unread(error), path) from None
 

@@ -139,11 +139,14 @@ async def run(
     return CommandResult(child.returncode, output, errors)
 
 
-def run_blocking(command: Sequence[str], timeout: float) -> subprocess.CompletedProcess[str]:
+def run_blocking(
+    command: Sequence[str], timeout: float, stdin: str | None = None
+) -> subprocess.CompletedProcess[str]:
     """Run a program from a thread and return its output. Raises OSError, subprocess.TimeoutExpired."""
+    options: dict[str, Any] = {**CLEAN} if stdin is None else {**CLEAN, "stdin": None, "input": stdin}
     return subprocess.run(
         command, env=tool_environment(), cwd="/", umask=TOOL_UMASK, capture_output=True, text=True,
-        errors="replace", timeout=timeout, check=False, **CLEAN,
+        errors="replace", timeout=timeout, check=False, **options,
     )  # fmt: skip
 
 

@@ -18,7 +18,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
-from keepalive_py.daemon.reload.loading import LoadedConfig, load, read
+from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
@@ -50,11 +50,18 @@ class InProcessEnvironment:
     on_events: Callable[[Sequence[Event]], None] = lambda events: None
 
 
-def loaded(options: Options, known: KnownBlocks | None = None) -> LoadedConfig:
+def loaded(
+    options: Options, known: KnownBlocks | None = None, capture: ConfigSnapshot | None = None
+) -> LoadedConfig:
     """Load the configuration without script security: check scripts run as the user of the test."""
-    config = read(options, known or KnownBlocks())
+    config, capture = read_recorded(options, capture, known or KnownBlocks())
     return LoadedConfig(
-        config.config, config.diagnostics, files=config.files, watched=config.watched, known=config.known
+        config.config,
+        config.diagnostics,
+        files=config.files,
+        watched=config.watched,
+        known=config.known,
+        capture=capture,
     )
 
 
@@ -139,7 +146,7 @@ class InProcessDaemon(DaemonRuntime):
     def load_config(
         self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
     ) -> LoadedConfig:
-        return self._adapt_loaded(loaded(options, known) if capture is None else load(options, capture))
+        return self._adapt_loaded(loaded(options, known, capture))
 
 
 class EventRecorder(Component):

@@ -18,7 +18,7 @@ async def test_failed_attempts_keep_no_memory(
     """Frozen garbage is not collected."""
     await nodes.start("lvs1")
     frozen: list[int] = []
-    monkeypatch.setattr(follower, "MIN_BACKOFF", 0.01)
+    monkeypatch.setattr(follower, "next_pause", lambda *_: 0.01)
     monkeypatch.setattr(follower.Follower, "_on_lost", lambda *_: frozen.append(gc.get_freeze_count()))
     etcd.stop()
     await until(lambda: len(frozen) >= 20)

@@ -62,6 +62,7 @@ async def test_a_node_that_was_cut_off_applies_no_outdated_override(nodes: Nodes
     deadline = time.monotonic() + 20
     while await others[0].ctl("undrain", "10.0.0.1") != 0:  # the two others may have to elect a leader
         assert time.monotonic() < deadline
+    await wait_tables(others, {A: 1, B: 1})  # or the next drain would leave no server
     assert await others[1].ctl("drain", "10.0.0.2") == 0
     assert await others[1].ctl("undrain", "10.0.0.2") == 0
     assert await others[0].ctl("weight", "10.0.0.1", "5") == 0
@@ -115,12 +116,12 @@ async def test_an_old_backup_brings_no_old_overrides(cluster: list[Node], etcd: 
     etcd.wait_ready()
     keys = ""
     deadline = time.monotonic() + 20
-    while "repaired" not in keys or "overrides/10.0.0.1\n" in keys:
+    while "repaired" not in keys or "web/overrides/10.0.0.1\n" in keys:
         assert time.monotonic() < deadline, keys
         await wait_tables(cluster, {A: 1, B: 7}, within=0)
         keys = etcd.control("get", "--prefix", "--keys-only", "/keepalive_py/").stdout
         await asyncio.sleep(0.1)
-    assert "overrides/10.0.0.2\n" in keys
+    assert "web/overrides/10.0.0.2\n" in keys
     assert await cluster[1].ctl("enable", "10.0.0.2") == 0
     await wait_tables(cluster, {A: 1, B: 1})
 

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import signal
 import sys
 
 from keepalive_py.cli.commands import Command, examples
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError
+from keepalive_py.cluster.etcd import EtcdClient
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import PREFIX
-from keepalive_py.cluster.registrations import SERVER, SERVERS, parse_server
-from keepalive_py.config.blocks.cluster import NAME, Cluster
+from keepalive_py.cluster.registrant import Registrant
+from keepalive_py.cluster.registrations import SERVERS, parse_server
+from keepalive_py.config.blocks.cluster import NAME, Cluster, is_loopback
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Endpoint
-
-RENEWALS_PER_LEASE = 3
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -46,6 +45,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         ("key", "its key"),
     ):
         parser.add_argument(f"--{name}", metavar="FILE", default="", help=f"file with the {what} (PEM)")
+    parser.add_argument("--user", metavar="NAME", default="", help="log in to etcd as NAME")
+    parser.add_argument("--password-file", metavar="FILE", default="", help="read the password from FILE")
     examples(parser, "keepalive-ctl register web 10.0.0.7:80 --cluster web --endpoint https://10.2.0.1:2379")
 
 
@@ -66,40 +67,36 @@ def run(args: argparse.Namespace) -> int:
     block = Cluster(
         name=args.cluster, endpoints=tuple(url.rstrip("/") for url in args.endpoint),
         authority=args.ca, certificate=args.certificate, key=args.key,
+        user=args.user, password_file=args.password_file,
     )  # fmt: skip
+    check_access(block)
     asyncio.run(register(block, f"{SERVERS}{args.pool}/{args.server}", args.weight, args.lease))
     return 0
+
+
+def check_access(block: Cluster) -> None:
+    """Raises KeepaliveError."""
+    if bool(block.user) != bool(block.password_file):
+        raise KeepaliveError("--user and --password-file belong together")
+    if any("@" in url for url in block.endpoints):
+        raise KeepaliveError("an endpoint must not name a user: use --user and --password-file")
+    for url in block.endpoints:
+        if block.user and url.startswith("http:") and not is_loopback(url):
+            raise KeepaliveError(f"the password would be sent to {url} in clear text: use https")
 
 
 async def register(block: Cluster, name: str, weight: int, seconds: int) -> None:
     """Keep the key until SIGTERM or SIGINT. Raises KeepaliveError if etcd does not answer at the start."""
     stopped, gateway = asyncio.Event(), Gateway(block)
-    client = EtcdClient(gateway, f"{PREFIX}{block.name}/")
+    registrant = Registrant(EtcdClient(gateway, f"{PREFIX}{block.name}/"), block, name, weight, seconds)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
     try:
-        lease = await create(client, name, weight, seconds)
+        await registrant.start()
         print(f"registered as {name.removeprefix(SERVERS)}", flush=True)
-        while not stopped.is_set():
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(stopped.wait(), seconds / RENEWALS_PER_LEASE)
-                break
-            try:
-                if not await client.renew_lease(lease):
-                    lease = await create(client, name, weight, seconds)
-            except EtcdError as error:  # the nodes keep the last known state
-                print(f"keepalive-ctl: {error}; retrying", file=sys.stderr)
-        with contextlib.suppress(EtcdError):
-            await client.revoke_lease(lease)
+        await registrant.run(stopped, lambda text: print(f"keepalive-ctl: {text}", file=sys.stderr))
     finally:
         await gateway.close()
-
-
-async def create(client: EtcdClient, name: str, weight: int, seconds: int) -> str:
-    """Return the lease of the new key."""
-    lease = await client.grant_lease(seconds)
-    await client.put(name, SERVER.encode({"weight": weight}), lease)
-    return lease
 
 
 COMMAND = Command(

@@ -28,7 +28,7 @@ from keepalive_py.config.schema.value_types import Integer, Seconds, Text, only_
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import parse_address
 
-__all__ = ["Cluster", "cluster_of"]
+__all__ = ["Cluster", "cluster_of", "is_loopback"]
 
 NAME: Final = re.compile(r"[\w.-]{1,64}")
 
@@ -111,6 +111,20 @@ class Cluster:
         doc="Time for which virtual servers must keep their quorum after a change of `config_file`. Then the "
         "next node follows.",
     )
+    max_lease_removals: int = keyword(
+        "max_lease_removals",
+        Integer(0, 100),
+        default=20,
+        doc="Percentage of a pool of registered servers that may leave within `lease_removal_window` because "
+        "their leases ran out. The others stay while their checks pass.",
+    )
+    lease_removal_window: float = keyword(
+        "lease_removal_window",
+        Seconds(0, 86400),
+        default=600.0,
+        unit="s",
+        doc="Time for which a removal counts for `max_lease_removals`.",
+    )
     start_timeout: float = keyword(
         "start_timeout",
         Seconds(0, 60),
@@ -124,7 +138,7 @@ class Cluster:
     def on_finish(cls, draft: Draft) -> None:
         values = draft.values
         endpoints = values.get("endpoints", ())
-        remote = [url for url in endpoints if url.startswith("http:") and not _is_loopback(url)]
+        remote = [url for url in endpoints if url.startswith("http:") and not is_loopback(url)]
         file = values.get("config_file", "")
         if file and not file.startswith("/"):
             values["config_file"] = ""
@@ -150,7 +164,7 @@ class Cluster:
             )
 
 
-def _is_loopback(url: str) -> bool:
+def is_loopback(url: str) -> bool:
     host = urlsplit(url).hostname or ""
     try:
         return parse_address(host).is_loopback

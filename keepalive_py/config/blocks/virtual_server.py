@@ -347,6 +347,13 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
     smtp_alert: bool = keyword(
         "smtp_alert", Switch(), default=False, doc="Send a mail when quorum is gained or lost."
     )
+    allow_empty: bool = keyword(
+        "allow_empty",
+        Flag(),
+        default=False,
+        since="ours",
+        doc="Keep the virtual server if it has no real server; it has no quorum then.",
+    )
     sorry_server: SorryServer | None = None
     real_servers: tuple[RealServer, ...] = keyword(
         "real_server",

@@ -43,7 +43,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         draft.warn("unknown-group", f"there is no virtual_server_group {head.group}: it is left out")
         return None
     servers = _drop_duplicates(draft, values.pop("real_servers", []))
-    if not servers:
+    if not servers and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
         draft.refuse("no-real-server", f"{draft.title} has no real servers: it is left out")
         return None
     _set_identity(draft, context)
@@ -201,6 +201,8 @@ def _resolve_quorum(draft: Draft) -> None:
     server by weight 0 is not refused."""
     values = draft.values
     quorum, hysteresis = values.get("quorum", 1), values.get("hysteresis", 0)
+    if not values["real_servers"]:
+        return  # the quorum stays out of reach
     total = sum(server.weight for server in values["real_servers"])
     if quorum > total:
         draft.report(

@@ -25,6 +25,9 @@ REASON: Final = Field(
 AT_ONCE: Final = Field(
     name="at_once", type="boolean", default=False, doc="Change all nodes at the same time, not one by one."
 )
+FORCE: Final = Field(
+    name="force", type="boolean", default=False, doc="Publish a file that is not based on the newest version."
+)
 
 
 async def status(call: Call) -> Response:
@@ -83,7 +86,7 @@ CLUSTER: Final = (
         summary="Publish the configuration file of this node for all nodes.",
         answer="The new version, which the nodes take one after the other.",
         role=Role.OPERATOR,
-        body=(VERSION, REASON, AT_ONCE, BEHALF),
+        body=(VERSION, REASON, AT_ONCE, FORCE, BEHALF),
         handler=publish,
         errors=(404, 409, 413, 503),
     ),

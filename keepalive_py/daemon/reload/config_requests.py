@@ -107,6 +107,12 @@ class ConfigRequests:
         self._reloader.next_generation = number
         return await self._reload()
 
+    def update_pools(self) -> None:
+        self._reloader.pools_changed.set()
+
+    def refused_pools(self) -> dict[str, str]:
+        return self._reloader.refused_pools
+
     async def _reload(self) -> Json:
         finished, _ = await asyncio.wait((self._reloader.wait_reloaded(),), timeout=RELOAD_TIMEOUT)
         return {"finished": bool(finished), **self.status()}

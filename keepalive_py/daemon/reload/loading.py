@@ -100,15 +100,25 @@ def load(
 
     `known` is that of the last configuration: virtual servers with the same text stay the same objects."""
     begun = time.time_ns()
-    source = source_of(options) if capture is None else SnapshotSource(capture)
-    main = main_of(options, source) if capture is None else capture.main
-    extra = options.extra_file if capture is None else capture.extra
-    recorder = RecordingSource(source)
-    ready = adapted(mapped(parsed(options, recorder, main, extra, known=known), source), options)
+    loaded, recorded = read_recorded(options, capture, known)
+    ready = adapted(loaded, options)
     if capture is None:
         exposed = filter(None, map(exposure, ready.files))
         ready = dataclasses.replace(ready, remarks=(*ready.remarks, *exposed))
-    return dataclasses.replace(ready, capture=recorder.capture(main, extra), begun=begun)
+    return dataclasses.replace(ready, capture=recorded, begun=begun)
+
+
+def read_recorded(
+    options: Options, capture: ConfigSnapshot | None, known: KnownBlocks | None
+) -> tuple[Loaded, ConfigSnapshot]:
+    """Load without looking at scripts, and return a snapshot of what was read, too."""
+    source = source_of(options) if capture is None else SnapshotSource(capture)
+    main = main_of(options, source) if capture is None else capture.main
+    extra = options.extra_file if capture is None else capture.extra
+    inputs = source.inputs if isinstance(source, Rendered) else capture.inputs if capture else None
+    recorder = RecordingSource(source)
+    loaded = mapped(parsed(options, recorder, main, extra, known=known), source)
+    return loaded, recorder.capture(main, extra, inputs)
 
 
 def source_of(options: Options) -> Source:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
@@ -93,6 +94,9 @@ class Reloader:
         self.is_reloading = False
         self.next_generation = 0  # load this generation instead of the files
         self.confirmed = ""  # digest of the configuration that may remove more than `--max-removals`
+        self.pools_changed = asyncio.Event()  # the files of the registered servers
+        self.refused_pools: dict[str, str] = {}  # with the reason
+        self._busy = asyncio.Lock()
         self._balancer = balancer
         self._components = components
         self._watch = watch
@@ -113,24 +117,65 @@ class Reloader:
         return done
 
     async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._serve_pools())
+            while True:
+                await self._requested.wait()
+                async with self._busy:
+                    await self._serve_reload()
+
+    async def _serve_reload(self) -> None:
+        self._requested.clear()
+        waiting, self._waiting = self._waiting, []
+        self.is_reloading = True
+        self._systemd.reloading()
+        log.info("Reloading ...")
+        try:
+            await self.reload()
+        except Exception as error:  # the boundary: a bug must not end the load balancer
+            log.internal_error("reload", error)
+            self.rejected = RejectedReload.create(LoadedConfig(None, ()), "internal error, see the log")
+            self._systemd.ready("reload failed: internal error")
+        finally:
+            self.is_reloading = False
+            self._review_pools()
+            for done in waiting:
+                if not done.done():
+                    done.set_result(None)
+
+    # ------------------------------------------------------------ registered servers
+
+    def _review_pools(self) -> None:
+        """A saved generation has the pools of its time, and a refused pool may fit now."""
+        loaded = self.running.loaded
+        if (loaded.generation or self.refused_pools) and cluster_of(self.running.config.extensions):
+            self.pools_changed.set()
+
+    async def _serve_pools(self) -> None:
+        self._review_pools()
         while True:
-            await self._requested.wait()
-            self._requested.clear()
-            waiting, self._waiting = self._waiting, []
-            self.is_reloading = True
-            self._systemd.reloading()
-            log.info("Reloading ...")
-            try:
-                await self.reload()
-            except Exception as error:  # the boundary: a bug must not end the load balancer
-                log.internal_error("reload", error)
-                self.rejected = RejectedReload.create(LoadedConfig(None, ()), "internal error, see the log")
-                self._systemd.ready("reload failed: internal error")
-            finally:
+            await self.pools_changed.wait()
+            async with self._busy:
+                self.pools_changed.clear()
+                self.is_reloading = True
+                with log.guard("the registered servers"):
+                    await self._update_pools()
                 self.is_reloading = False
-                for done in waiting:
-                    if not done.done():
-                        done.set_result(None)
+
+    async def _update_pools(self) -> None:
+        """Change the pools of the running configuration. The files, and a refusal of them, do not count."""
+        from keepalive_py.daemon.reload.pool_update import PoolUpdate  # only a cluster needs it
+
+        with loading_config():
+            update = await asyncio.to_thread(PoolUpdate, self.options, self.running.loaded, self.load_config)
+            loaded = await asyncio.to_thread(update.load)
+        for pool, why in update.refused.items() - self.refused_pools.items():
+            log.logger.error(f"Cluster: pool {pool} stays as it is: {why}", kind="pool_refused")
+        self.refused_pools = update.refused
+        if loaded is not None:
+            await self._log_changes(loaded)
+            await self.activate(loaded)
+            await self.history.save(loaded, self.applied_at, self._balancer.desired.fwmarks)
 
     # ------------------------------------------------------------ start
 

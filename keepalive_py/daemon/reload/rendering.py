@@ -14,6 +14,7 @@ import subprocess
 import sys
 from typing import Any, Final
 
+from keepalive_py.sources.registered import Pools, TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, name_of
 from keepalive_py.system.subprocesses import run_blocking
 
@@ -28,19 +29,27 @@ EXIT_MEMORY: Final = 3
 CHILD: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as child; child.main()"
 
 
-def render_limited(template: str, values: str | None, node: str, state_directory: str = "") -> Rendered:
-    """Mistakes of the operator are in `error` of the result. Blocks."""
+def render_limited(
+    template: str,
+    values: str | None,
+    node: str,
+    state_directory: str = "",
+    inputs: TemplateInputs | None = None,
+) -> Rendered:
+    """Mistakes of the operator are in `error` of the result. Blocks.
+
+    `inputs` are those of an earlier result: they are used in place of the files and the state directory."""
     files = (template, *([values] if values else []))
     size = os.path.getsize(values) if values and os.path.isfile(values) else 0
     seconds, memory = CPU_SECONDS + SECONDS_PER_MEGABYTE * size // MEGABYTE, MEMORY + MEMORY_PER_BYTE * size
     request = {
         "template": template, "values": values, "node": node, "state_directory": state_directory,
         "directory": "/" if all(map(os.path.isabs, files)) else os.getcwd(),
-        "seconds": seconds, "memory": memory,
+        "seconds": seconds, "memory": memory, "has_inputs": inputs is not None,
     }  # fmt: skip
     command = [sys.executable, "-Xutf8", "-c", CHILD, json.dumps(request), *map(os.path.abspath, sys.path)]
     try:
-        child = run_blocking(command, seconds * MAX_SLOWDOWN)
+        child = run_blocking(command, seconds * MAX_SLOWDOWN, None if inputs is None else json.dumps(inputs))
     except OSError as error:
         why = f"cannot be rendered: {error.strerror}"
     except subprocess.TimeoutExpired as error:
@@ -60,11 +69,16 @@ def render_limited(template: str, values: str | None, node: str, state_directory
 
 def main() -> None:
     from keepalive_py.sources.template import rendered  # the daemon itself needs neither Jinja2 nor PyYAML
+    from keepalive_py.sources.values import TEXTS
 
-    request, registered = json.loads(sys.argv[1]), None
+    request, registered = json.loads(sys.argv[1]), Pools()
+    texts: dict[str, str] = {}
     output, sys.stdout = sys.stdout, sys.stderr
     os.chdir(request["directory"])
-    if request["state_directory"]:
+    if request.get("has_inputs"):
+        texts, pools = json.load(sys.stdin)
+        registered.update((pool, json.loads(text)) for pool, text in pools.items())
+    elif request["state_directory"]:
         from keepalive_py.cluster.saved_pools import read_registered
         from keepalive_py.system.state_directory import StateDirectory
 
@@ -74,9 +88,10 @@ def main() -> None:
         resource.setrlimit(resource.RLIMIT_AS, (request["memory"], hard))
     signal.setitimer(signal.ITIMER_PROF, request["seconds"])  # its signal ends the process
     try:
-        output.write(
-            json.dumps(_encode(rendered(request["template"], request["values"], request["node"], registered)))
-        )
+        TEXTS.set(texts)
+        reply = _encode(rendered(request["template"], request["values"], request["node"], registered))
+        reply["inputs"] = [texts, {pool: json.dumps(servers) for pool, servers in registered.items()}]
+        output.write(json.dumps(reply))
         output.flush()
     except MemoryError:
         os._exit(EXIT_MEMORY)
@@ -108,4 +123,5 @@ def _decode(template: str, reply: dict[str, Any]) -> Rendered:
         tuple(reply["files"]),
         error,
         [places[index] for index in reply["lines"]],
+        TemplateInputs(*reply["inputs"]) if "inputs" in reply else None,
     )

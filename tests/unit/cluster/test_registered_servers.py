@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from until import until
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cluster import registrations
-from keepalive_py.cluster.etcd import Item
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.registrations import SERVER, Registrations, format_server, save_pools
+from keepalive_py.cluster.registrations import SERVER, format_server, save_pools
 from keepalive_py.cluster.saved_pools import read_registered
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
@@ -50,31 +45,12 @@ def test_the_key_decides_the_address() -> None:
     assert text == '{"address": "2001:db8::1", "zone": "a", "port": 80, "weight": 1}'
 
 
-async def test_servers_are_sorted_and_saved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registrations, "GATHER_TIME", 0.0)
-    monkeypatch.setattr(registrations, "MISSING_TIME", 0.2)
-    reloads: list[int] = []
-    state = StateDirectory(str(tmp_path))
-    first = Registrations(state, lambda: reloads.append(1))
-    items = {f"web/10.0.0.{number}:80": Item('{"weight": 1}', 1) for number in (3, 1, 2)}
-    await working(first, first.update(items, is_complete=True), lambda: bool(reloads))
+def test_servers_are_sorted_and_saved(tmp_path: Path) -> None:
+    names = [f"web/10.0.0.{number}:80" for number in (3, 1, 2)]
+    save_pools(StateDirectory(str(tmp_path)), {name: format_server(name, {}) for name in names})
     assert [server["address"] for server in read_registered(StateDirectory(str(tmp_path)))["web"]] == [
         "10.0.0.1", "10.0.0.2", "10.0.0.3"
     ]  # fmt: skip
-
-    again = Registrations(state, lambda: reloads.append(2))
-    await again.load()
-    del items["web/10.0.0.1:80"], items["web/10.0.0.2:80"]
-    await again.update(items, is_complete=True)
-    assert (
-        len(read_registered(StateDirectory(str(tmp_path)))["web"]) == 3
-    )  # they may still register again, as one does
-    change = again.update({"web/10.0.0.2:80": Item('{"weight": 1}', 9)}, is_complete=False)
-    await working(again, change, lambda: 2 in reloads)
-    assert [server["address"] for server in read_registered(StateDirectory(str(tmp_path)))["web"]] == [
-        "10.0.0.2",
-        "10.0.0.3",
-    ]
 
 
 def test_a_virtual_server_can_include_a_pool(tmp_path: Path) -> None:
@@ -94,18 +70,20 @@ def test_a_virtual_server_can_include_a_pool(tmp_path: Path) -> None:
         ("10.0.0.1:80", 5), ("10.0.0.2:80", 1)
     ]  # fmt: skip
     save_pools(state, {})
-    assert file.read_text() == ""
-
-
-async def working(part: Registrations, change: object, is_done: Callable[[], bool]) -> None:
-    task = asyncio.create_task(part.run())
-    await change  # type: ignore[misc]
-    await until(is_done)
-    task.cancel()
-    part.close()
+    for count in (1, 2):  # a virtual server can include several pools
+        texts = {"/a.conf": text, str(file): file.read_text() * count}
+        loaded = load("/a.conf", Documents(texts), ReadOptions(), REGISTRY)
+        assert {each.code for each in loaded.diagnostics} <= {"own-keyword"}
+        assert [(each.real_servers, each.quorum) for each in loaded.config.virtual_servers] == [((), 1)]
 
 
 def test_a_template_can_name_a_pool_without_servers(tmp_path: Path) -> None:
     template = tmp_path / "a.j2"
-    template.write_text("{% for server in registered.web %}{{ server.address }}{% endfor %}.")
-    assert rendered(str(template), None, "lvs1").text == "."
+    template.write_text(
+        "global_defs {\n router_id a\n}\nvirtual_server 192.0.2.1 80 {\n lb_kind DR\n lb_algo wrr\n"
+        " protocol TCP\n{% for server in registered.web %}{{ server.address }}{% endfor %}\n}"
+    )
+    text = rendered(str(template), None, "lvs1").text
+    loaded = load("/a.conf", Documents({"/a.conf": text}), ReadOptions(), REGISTRY)
+    assert {each.code for each in loaded.diagnostics} <= {"own-keyword"}
+    assert (len(loaded.config.virtual_servers), loaded.config.global_defs.router_id) == (1, "a")

@@ -74,8 +74,24 @@ def remarks(reply: Row) -> Iterator[str]:
         since = format_duration(time.time() - outage["created_at"])
         reason = f": {outage['reason']}" if outage["reason"] else ""
         yield f"{outage['node']} is {outage['action']} by {outage['by']} since {since}{reason}"
+    yield from version_remarks(reply)
     for server, nodes in reply["disagreements"].items():
         yield f"{server} is down only for {', '.join(nodes)}: check the network of these nodes"
+
+
+def version_remarks(reply: Row) -> Iterator[str]:
+    newest = reply.get("newest_version")
+    if not newest:
+        return
+    state = "is complete" if newest["is_complete"] else "is being rolled out"
+    state = f"failed on {newest['failure']}" if newest["failure"] else state
+    running = {name: node.get("version_running") for name, node in reply["nodes"].items()}
+    others = [
+        f"{name} runs {f'version {number}' if number else 'none'}"
+        for name, number in running.items()
+        if number not in (None, newest["number"])
+    ]
+    yield "; ".join((f"version {newest['number']} of the shared file {state}", *others))
 
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:

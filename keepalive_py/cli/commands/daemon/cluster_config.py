@@ -21,6 +21,7 @@ from keepalive_py.sources.files import content_of
 Json = dict[str, Any]
 
 POLL_INTERVAL: Final = 0.5  # seconds
+MAX_UNKNOWN_TIME: Final = 60.0  # seconds without etcd, or with nodes that lack a complete version
 
 
 def put_arguments(parser: argparse.ArgumentParser) -> None:
@@ -30,6 +31,9 @@ def put_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--reason", metavar="TEXT", help="show TEXT with the version")
     parser.add_argument(
         "--at-once", action="store_true", help="change all nodes at the same time, not one by one"
+    )
+    parser.add_argument(
+        "--force", action="store_true", help="publish the file even if it is not based on the newest version"
     )
     parser.add_argument("--no-wait", action="store_true", help="return before the nodes have taken it")
     control_argument(parser)
@@ -48,50 +52,74 @@ def put(client: Client, args: argparse.Namespace) -> int:
         version=args.version,
         reason=args.reason,
         at_once=args.at_once or None,
+        force=args.force or None,
         on_behalf_of=os.environ.get("SUDO_USER"),
     )
     if args.json:
         print_json(version)
     else:
         print(f"version {version['number']} is published")
-    return 0 if args.no_wait else wait_taken(client, version["number"], quiet=args.json)
+    return 0 if args.no_wait else wait_taken(client, version, quiet=args.json)
 
 
-def wait_taken(client: Client, number: int, *, quiet: bool) -> int:
-    """Print the nodes as they take the version."""
+def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
+    """Print the nodes as they take the version. Return 0 when all that are present run it."""
     printed: set[str] = set()
+    deadline = time.monotonic() + MAX_UNKNOWN_TIME
     while True:
         status = client.get("/v1/cluster")
-        newest = status["newest_version"] or {"number": 0}
-        taken = {
-            name for name, node in status["nodes"].items() if (node.get("version_running") or 0) >= number
+        newest = status.get("newest_version") or version
+        if identity_of(newest) != identity_of(version):
+            return explain_successor(client, version, newest, quiet=quiet)
+        nodes = {
+            name: node
+            for name, node in status.get("nodes", {}).items()
+            if node.get("version_running") is not None
         }
-        if newest["number"] > number:
-            return explain_successor(client, number, newest, quiet=quiet)
+        taken = {name for name, node in nodes.items() if runs(node, version)}
         for name in sorted(taken - printed) if not quiet else ():
             print(f"{name} runs it", flush=True)
         printed |= taken
-        if newest["number"] == number and newest["failure"]:
-            print(
-                f"keepalive-ctl: stopped, the other nodes stay as they are: {newest['failure']}",
-                file=sys.stderr,
-            )
-            return 1
-        if newest["number"] == number and newest["is_complete"]:
+        if newest["failure"]:
+            return fail(f"stopped, the other nodes stay as they are: {newest['failure']}")
+        if newest["is_complete"] and taken and taken == nodes.keys():
             return 0
+        error = status.get("error", "this node has left the cluster")
+        if not error and not newest["is_complete"]:
+            deadline = time.monotonic() + MAX_UNKNOWN_TIME
+        elif time.monotonic() > deadline and error:
+            return fail(f"it is unknown which nodes run version {version['number']}: {error}")
+        elif time.monotonic() > deadline:
+            return fail(
+                f"version {version['number']} does not run on {', '.join(sorted(nodes.keys() - taken))}"
+            )
         time.sleep(POLL_INTERVAL)
 
 
-def explain_successor(client: Client, number: int, newest: Json, *, quiet: bool) -> int:
+def identity_of(version: Json) -> tuple[int, float]:
+    """A restored etcd can give a number twice."""
+    return version["number"], version["created_at"]
+
+
+def runs(node: Json, version: Json) -> bool:
+    """Nodes of earlier releases tell only the number."""
+    created_at = node.get("version_created_at") or version["created_at"]
+    return (node["version_running"], created_at) == identity_of(version)
+
+
+def fail(message: str) -> int:
+    print(f"keepalive-ctl: {message}", file=sys.stderr)
+    return 1
+
+
+def explain_successor(client: Client, version: Json, newest: Json, *, quiet: bool) -> int:
     """Say why there is a newer version, and wait for it if the nodes go back. Return 1."""
-    failure = next(
-        (row["failure"] for row in client.get("/v1/cluster/versions") if row["number"] == number), ""
-    )
+    rows = client.get("/v1/cluster/versions")
+    failure = next((row["failure"] for row in rows if identity_of(row) == identity_of(version)), "")
     if not failure:
-        print(f"keepalive-ctl: version {newest['number']} was published meanwhile", file=sys.stderr)
-        return 1
-    print(f"keepalive-ctl: {failure}; version {newest['number']} is {newest['reason']}", file=sys.stderr)
-    wait_taken(client, newest["number"], quiet=quiet)
+        return fail(f"version {newest['number']} was published meanwhile")
+    fail(f"{failure}; version {newest['number']} is {newest['reason']}")
+    wait_taken(client, newest, quiet=quiet)
     return 1
 
 

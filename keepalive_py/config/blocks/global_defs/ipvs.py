@@ -90,6 +90,9 @@ class IpvsSettings:
         default=False,
         doc="Add counters to the nftables rules. Changes need a restart.",
     )
+    allow_empty: bool = keyword(
+        "allow_empty", Flag(), default=False, since="ours", doc="Set allow_empty for all virtual servers."
+    )
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         if self.lvs_timeouts is not None:

@@ -1,0 +1,34 @@
+"""When a node writes its state again, and when it connects again. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+__all__ = ["is_urgent", "next_credit", "next_pause"]
+
+# Fields of a node that are only shown. They change with each flap of a server, and etcd keeps each version.
+SHOWN_FIELDS: Final = frozenset({"down", "down_count", "servers", "pool", "digest", "generation"})
+MAX_CREDIT: Final = 10.0  # writes for these fields in a row
+CREDIT_INTERVAL: Final = 30.0  # seconds that earn another one
+
+MIN_PAUSE: Final = 0.2  # seconds
+MAX_PAUSE: Final = 3.0  # seconds, while etcd does not answer: an attempt costs nothing
+MAX_PAUSE_AFTER_READ: Final = 30.0  # seconds, if each attempt reads all keys and fails then
+STABLE_TIME: Final = 10.0  # seconds
+
+
+def is_urgent(published: Mapping[str, Any], state: Mapping[str, Any]) -> bool:
+    """Return whether a field has changed from which other nodes decide."""
+    return any(published.get(name) != state.get(name) for name in {*published, *state} - SHOWN_FIELDS)
+
+
+def next_credit(credit: float, seconds: float) -> float:
+    return min(credit + seconds / CREDIT_INTERVAL, MAX_CREDIT)
+
+
+def next_pause(pause: float, followed_for: float | None) -> float:
+    """`followed_for`: the seconds for which the last attempt followed etcd; None if it read nothing."""
+    if followed_for is None:
+        return min(max(pause * 2, MIN_PAUSE), MAX_PAUSE)
+    return MIN_PAUSE if followed_for >= STABLE_TIME else min(max(pause * 2, MIN_PAUSE), MAX_PAUSE_AFTER_READ)

@@ -1,0 +1,156 @@
+"""Which version of the shared file a node runs, and when it is its turn. Pure.
+
+No node leads. Each one sees the newest version and what the others run, and takes it when its turn has come:
+first the node where it was published, then the others by name. A version that fails on a node is marked, and
+no other node takes it. If some have taken it already, the previous version is published again.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from keepalive_py.dataclasses import asdict, dataclass, replace
+
+__all__ = [
+    "Identity",
+    "Progress",
+    "Step",
+    "Version",
+    "following",
+    "is_based_on",
+    "next_step",
+    "target",
+    "unnamed_good",
+]
+
+
+class Identity(NamedTuple):
+    """A restored etcd can give a number twice, so the time of the publication belongs to it. Earlier releases
+    do not tell that time: it is 0 then."""
+
+    number: int = 0
+    created_at: float = 0.0
+
+    def matches(self, other: Identity) -> bool:
+        times = {self.created_at, other.created_at}
+        return self.number == other.number and (len(times) == 1 or 0.0 in times)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """`node` is where it was published. `failure` says on which node it failed and why: no other node takes
+    it then. `is_complete`: all nodes took it. `previous`: the version to publish again after a failure, 0:
+    none. `digest` is the hash of the file; the fields `good…` name the last complete version before this one.
+    Earlier releases leave out the last four."""
+
+    number: int
+    by: str = ""
+    reason: str = ""
+    created_at: float = 0.0
+    node: str = ""
+    at_once: bool = False
+    failure: str = ""
+    previous: int = 0
+    is_complete: bool = False
+    digest: str = ""
+    good: int = 0
+    good_created_at: float = 0.0
+    good_digest: str = ""
+
+    @property
+    def identity(self) -> Identity:
+        return Identity(self.number, self.created_at)
+
+    def as_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The version that a node runs, and the last one that failed on it. A node `is_former` if it has an
+    earlier release, which takes only the newest version, and only if its number is higher."""
+
+    running: Identity = Identity()
+    failed: Identity = Identity()
+    is_former: bool = False
+
+
+class Step(enum.Enum):
+    WAIT = "wait"
+    TAKE = "take"  # try the target
+    REPORT = "report"  # mark the newest version as failed
+    COMPLETE = "complete"  # mark it as complete
+    GO_BACK = "go back"  # publish the last good version again
+
+
+def last_good(newest: Version) -> Version | None:
+    if newest.is_complete:
+        return newest
+    if number := newest.good or newest.previous:
+        return Version(number, created_at=newest.good_created_at, is_complete=True, digest=newest.good_digest)
+    return None
+
+
+def target(newest: Version) -> Version | None:
+    """Return the version that all nodes should run."""
+    return last_good(newest) if newest.failure else newest
+
+
+def unnamed_good(newest: Version, running: Version | None) -> Version | None:
+    """Return `running` if the nodes have to go back to it, and the failed version does not say so: it was
+    published on a restored etcd, by a node that did not know `running`."""
+    if running is None or not running.is_complete or not newest.failure or newest.is_complete:
+        return None
+    return running if newest.digest and newest.good_created_at < running.created_at else None
+
+
+def following(newest: Version | None, numbers: Iterable[int], draft: Version) -> Version:
+    """Return `draft` as the next version. `numbers` are those of the versions that nodes run."""
+    good = (last_good(newest) if newest else None) or Version(0)
+    return replace(
+        draft,
+        number=max((newest.number if newest else 0, *numbers)) + 1,
+        previous=good.number,
+        good=good.number,
+        good_created_at=good.created_at,
+        good_digest=good.digest,
+    )
+
+
+def is_based_on(newest: Version | None, base: Version | None) -> bool:
+    """Return whether an edit of the file of version `base` loses no change of another operator."""
+    wanted = target(newest) if newest else None
+    if wanted is None or base is None:
+        return wanted is None
+    return base.identity.matches(wanted.identity) or (bool(base.digest) and base.digest == wanted.digest)
+
+
+def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step:
+    """`nodes` are those that are present and share the file."""
+    wanted = target(newest)
+    if node not in nodes or wanted is None:
+        return Step.WAIT
+    if newest.failure and not newest.is_complete and newest.previous:
+        failed_on = newest.failure.partition(": ")[0]
+        if newest.at_once or failed_on != newest.node:
+            others = (name for name in nodes if not nodes[name].is_former)
+            publisher = failed_on if failed_on in nodes else min(others, default=node)
+            return Step.GO_BACK if node == publisher else Step.WAIT
+    if nodes[node].failed.matches(wanted.identity):
+        return Step.WAIT if wanted.is_complete else Step.REPORT
+    order = sorted(nodes, key=lambda name: (name != wanted.node, name))
+    waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
+    if node in waiting:
+        # Without the first node it is unknown whether the version works: it may be away because of it.
+        is_turn = waiting[0] == node and (wanted.is_complete or order[0] == wanted.node)
+        return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
+    return Step.COMPLETE if not waiting and not wanted.is_complete and order[-1] == node else Step.WAIT
+
+
+def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
+    if progress.is_former:
+        return progress.running.number < wanted.number and not newest.failure
+    has_stopped_alone = wanted.is_complete and progress.failed.matches(wanted.identity)
+    return not progress.running.matches(wanted.identity) and not has_stopped_alone

@@ -1,0 +1,266 @@
+"""The orders of the cluster as this node knows them, and the one writer of their keys.
+
+`decisions.orders` has the rules. The record of the key NAME is `orders/NAME`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, Protocol
+
+from keepalive_py.cluster.decisions.orders import Action, Decision, Order, Stored, decide, successor
+from keepalive_py.cluster.etcd import ABSENT, NO_LEASE, EtcdClient, EtcdError, EtcdFull, Item, Write
+from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.position import REPAIR_KEY
+from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.system import log
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
+
+__all__ = ["DELETED_BY", "RECORDS", "Change", "Ledger", "Part"]
+
+RECORDS: Final = "orders/"  # prefix of the keys
+HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
+RECORD: Final = Format(RECORDS, 1)
+FILE: Final = Format("cluster_orders.json", 1)
+DELETED_BY: Final = "deleted_by"  # a value with this field stands for a deletion by that operator
+LEASE_SLACK: Final = 60.0  # seconds from the end of an order until etcd deletes its key
+MAX_ATTEMPTS: Final = 5
+RETRY_INTERVAL: Final = 3.0  # seconds
+COLLECT_INTERVAL: Final = 3600.0  # seconds
+
+
+class Part(Protocol):
+    """Applies the keys of one kind, such as `overrides/`, whose names are given without it."""
+
+    async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Apply changes. `is_complete`: these are all keys, and others do not exist any more."""
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A new value for a key, None to delete it. `at` is the time of the command, 0 if it only follows from
+    the present value. `also` is written in the same transaction."""
+
+    value: str | None
+    at: float = 0.0
+    by: str = ""
+    also: Sequence[Write] = ()
+
+
+class Ledger:
+    """`readers` by the prefix of their keys. Methods that ask etcd raise EtcdError."""
+
+    def __init__(self, client: EtcdClient, state: StateDirectory, cluster: str, node: str) -> None:
+        self.keys = Keys(RECORD, lambda _, value: parse_order(value))
+        self.readers: dict[str, Part] = {}
+        self.known: dict[str, Order] = {}
+        self._client = client
+        self._state = state
+        self._cluster = cluster
+        self._node = node
+        self._items: dict[str, Item] = {}  # keys and records, as the watch has shown them
+        self._applied: dict[str, str | None] = {}
+        self._pending: set[str] = set()  # names for which etcd needs a write
+        self._is_due = asyncio.Event()
+        self._settling = asyncio.Lock()
+
+    async def load(self) -> None:
+        saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
+        self.known = dict(saved or ())
+
+    def _parse(self, saved: Json) -> list[tuple[str, Order]]:
+        orders = typed(saved["orders"], dict) if typed(saved["cluster"], str) == self._cluster else {}
+        return parse_each(orders.items(), lambda entry: (entry[0], parse_order(entry[1])))
+
+    def item(self, name: str) -> Item:
+        """Return the last known value of a key."""
+        return Item(self.known[name].value, 0) if name in self.known else ABSENT
+
+    def remember(self, name: str, value: str) -> None:
+        """Add an order that has no record: an earlier release has saved it."""
+        self.known.setdefault(name, successor(None, value, times_of(value)[0], time.time()))
+
+    # ------------------------------------------------------------ from etcd
+
+    async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Apply changes of keys and records, by their whole names."""
+        if is_complete:
+            self._items.clear()
+            self.keys.unreadable.clear()
+        for key, item in items.items():
+            if item.value is None:
+                self._items.pop(key, None)
+            else:
+                self._items[key] = Item(item.value, item.revision)
+        names = {key.removeprefix(RECORDS) for key in items}
+        if is_complete or HORIZON in names:
+            names |= {*self.known, *self._applied}
+        await self._settle(names, is_complete=is_complete)
+        if self._pending:
+            self._is_due.set()
+
+    def _decide(self, name: str, items: Mapping[str, Item]) -> Decision:
+        key, record = items.get(name, ABSENT), items.get(RECORDS + name, ABSENT)
+        order, now = self.keys.read(name, record.value), time.time()
+        if name in self.keys.unreadable:
+            return Decision(Order(0.0, 0, key.value), self.known.get(name), Action.NONE)
+        is_rewritten = key.value is not None and key.revision > record.revision
+        stored = Stored(key.value, order, is_rewritten, times_of(key.value)[0])
+        return decide(self.known.get(name), stored, self._horizon(), now)
+
+    def _horizon(self) -> float:
+        order = self.keys.read(HORIZON, self._items.get(RECORDS + HORIZON, ABSENT).value)
+        return order.noted_at if order else 0.0
+
+    async def _settle(
+        self, names: Iterable[str], *, is_complete: bool = False, own: Order | None = None
+    ) -> None:
+        """Save what is known, then tell the readers what applies. `own`: this node has written it."""
+        async with self._settling:
+            before, changed = dict(self.known), {}
+            for name in sorted(set(names) - {HORIZON}):
+                if own is not None and (name not in self.known or own.rank > self.known[name].rank):
+                    self.known[name] = own
+                decision = self._decide(name, self._items)
+                self.known.pop(name, None)
+                if decision.known is not None:
+                    self.known[name] = decision.known
+                self._pending.discard(name)
+                if decision.action is not Action.NONE:
+                    self._pending.add(name)
+                order = decision.order or Order(0.0, 0, None)
+                if self._applied.pop(name, None) != order.value or is_complete or own is not None:
+                    changed[name] = order
+                if order.value is not None:
+                    self._applied[name] = order.value
+            if self.known != before:
+                orders = {name: asdict(order) for name, order in self.known.items()}
+                await asyncio.to_thread(self._state.save, FILE, {"cluster": self._cluster, "orders": orders})
+            await self._tell_readers(changed, is_complete=is_complete)
+
+    async def _tell_readers(self, orders: Mapping[str, Order], *, is_complete: bool) -> None:
+        for prefix, reader in self.readers.items():
+            items = {
+                name.removeprefix(prefix): Item(_shown(order), 0)
+                for name, order in orders.items()
+                if name.startswith(prefix)
+            }
+            if items or is_complete:
+                with log.guard(f"the cluster's {prefix}"):
+                    await reader.update(items, is_complete=is_complete)
+
+    # ------------------------------------------------------------ to etcd
+
+    async def run(self) -> None:
+        """Give etcd the records and orders that it lacks, while this node follows it."""
+        while True:
+            self._is_due.clear()
+            for name in sorted(self._pending):
+                try:
+                    await self._reconcile(name)
+                except EtcdError as error:
+                    log.warn_ratelimited(f"Cluster: cannot write {RECORDS}{name}: {error}; retrying")
+                    await asyncio.sleep(RETRY_INTERVAL)
+                    self._is_due.set()
+                    break
+            try:
+                async with asyncio.timeout(COLLECT_INTERVAL):
+                    await self._is_due.wait()
+            except TimeoutError:
+                await self._settle(self.known)
+
+    async def _reconcile(self, name: str) -> None:
+        """If a condition fails, the watch brings the reason, and with it another attempt."""
+        decision, expected = self._decide(name, self._items), _revisions(name, self._items)
+        order = decision.order
+        if order is None:
+            return
+        if decision.action is Action.RECORD:
+            await self._client.commit(expected, [_record(name, order)])
+        elif decision.action is Action.RESTORE:
+            # Nodes of earlier releases take the third key as a sign that they need not repair.
+            writes = [*await self._writes(name, order), Write(REPAIR_KEY, f"{self._node} {time.time():.3f}")]
+            if await self._client.commit(expected, writes):
+                log.warning(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
+        elif decision.action is Action.COLLECT:
+            horizon = Order(0.0, 0, None, max(order.noted_at, self._horizon()))
+            expected[RECORDS + HORIZON] = self._items.get(RECORDS + HORIZON, ABSENT).revision
+            await self._client.commit(expected, [Write(RECORDS + name, None), _record(HORIZON, horizon)])
+
+    async def _writes(self, name: str, order: Order) -> list[Write]:
+        lease, expires_at = NO_LEASE, times_of(order.value)[1]
+        if expires_at:
+            lease = await self._client.grant_lease(expires_at - time.time() + LEASE_SLACK)
+        return [Write(name, order.value, lease), _record(name, order)]
+
+    async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
+        """Replace the value of a key by what `choose` makes of the present one, and apply it on this node.
+        Returns False if it chose nothing. After a lost reply, the record tells whether it was done."""
+        order: Order | None = None
+        failure = EtcdError(f"{name} changes all the time: try again")
+        for _ in range(MAX_ATTEMPTS):
+            try:
+                items = {key: await self._client.get(key) for key in (RECORDS + name, name)}
+            except EtcdError as error:
+                if order is None:
+                    raise
+                raise EtcdError(f"{error}; it is unknown whether it has the change") from None
+            present = self._decide(name, items).order
+            if order is not None and present is not None and present.rank == order.rank:
+                break
+            change = choose(present.value if present else None)
+            if change is None:
+                return False
+            order = successor(present, change.value, change.at, round(time.time(), 3), change.by)
+            try:
+                writes = [*await self._writes(name, order), *change.also]
+                if await self._client.commit(_revisions(name, items), writes):
+                    break
+            except EtcdFull:
+                if order.value is not None:
+                    raise
+                await self._client.delete(name)  # which a full etcd still does; the record follows later
+                self._is_due.set()
+                break
+            except EtcdError as error:
+                failure = error
+        else:
+            raise failure
+        await self._settle([name], own=order)
+        return True
+
+
+def _revisions(name: str, items: Mapping[str, Item]) -> dict[str, int]:
+    return {key: items.get(key, ABSENT).revision for key in (name, RECORDS + name)}
+
+
+def _record(name: str, order: Order) -> Write:
+    return Write(RECORDS + name, RECORD.encode(asdict(order)))
+
+
+def _shown(order: Order) -> str | None:
+    return RECORD.encode({DELETED_BY: order.by}) if order.value is None and order.by else order.value
+
+
+def parse_order(value: Json) -> Order:
+    text = None if value["value"] is None else typed(value["value"], str)
+    return Order(
+        float(value["time"]), typed(value["step"], int), text, float(value["noted_at"]), str(value["by"])
+    )
+
+
+def times_of(value: str | None) -> tuple[float, float]:
+    """Return `created_at` and `expires_at` of a value; 0 for what it does not tell."""
+    with contextlib.suppress(Unreadable):
+        if value:
+            return RECORD.decode(value, lambda json: (_time(json, "created_at"), _time(json, "expires_at")))
+    return 0.0, 0.0
+
+
+def _time(value: Json, field: str) -> float:
+    seconds = float(value.get(field, 0))
+    return seconds if 0 < seconds < 2**33 else 0.0  # the longest lease is about as long

@@ -1,0 +1,123 @@
+"""What this node remembers of the shared file: the version that it runs, a trial, and their texts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from typing import Final
+
+from keepalive_py.cluster.decisions.turns import Version
+from keepalive_py.cluster.versions import digest_of, parse_version
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
+
+__all__ = ["FILE", "LocalVersion", "Trial"]
+
+FILE: Final = Format("cluster_version.json", 2)
+TEXTS: Final = "cluster_texts"  # directory; each file is named by its digest
+EDITS: Final = "unpublished"  # directory
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """A version that is being tried. `before`: the virtual servers that had their quorum. `previous` is the
+    digest of the text to go back to, `generation` the configuration if there is none."""
+
+    version: Version
+    before: tuple[str, ...]
+    previous: str
+    generation: int
+    attempts: int = 1
+
+
+class LocalVersion:
+    """`failed` is the last version that failed here, with the reason as its `failure`. `edit` is the path of
+    an unpublished edit that a version has replaced. `offered` is the digest of the last publication."""
+
+    def __init__(self, state: StateDirectory, cluster: str) -> None:
+        self.running: Version | None = None
+        self.trial: Trial | None = None
+        self.failed: Version | None = None
+        self.edit = ""
+        self.offered = ""
+        self._state = state
+        self._cluster = cluster
+        self._unsaved: dict[str, bytes] = {}  # texts that are not on the disk
+        self._saving = asyncio.Lock()
+
+    async def load(self) -> None:
+        saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
+        if saved is not None:
+            self.running, self.trial, self.failed, self.edit, self.offered = saved
+
+    def _parse(self, saved: Json) -> tuple[Version | None, Trial | None, Version | None, str, str] | None:
+        if typed(saved["cluster"], str) != self._cluster:
+            return None
+        number, trial = typed(saved["version"], int), None
+        if value := saved.get("trial"):
+            trial = Trial(
+                parse_version("", value["version"]),
+                tuple(map(str, value["before"])),
+                typed(value["previous"], str),
+                typed(value["generation"], int),
+                typed(value["attempts"], int),
+            )
+        running = parse_version("", saved.get("running") or {"number": number}) if number else None
+        failed = parse_version("", saved["failed"]) if saved.get("failed") else None
+        return running, trial, failed, typed(saved.get("edit", ""), str), typed(saved.get("offered", ""), str)
+
+    async def save(self, *contents: bytes | None) -> None:
+        """Save the state, after these texts. Texts that it does not name any more are removed."""
+        async with self._saving:
+            running, trial = self.running, self.trial
+            value = {
+                "cluster": self._cluster,
+                "version": running.number if running else 0,
+                "running": running and running.as_json(),
+                "trial": trial and _trial_json(trial),
+                "failed": self.failed and self.failed.as_json(),
+                "edit": self.edit,
+                "offered": self.offered,
+            }
+            needed = {self.offered, *((trial.previous, trial.version.digest) if trial else ())}
+            needed |= {running.digest, running.good_digest} if running else set()
+            await asyncio.to_thread(self._write, value, contents, needed)
+
+    def _write(self, value: Json, contents: tuple[bytes | None, ...], needed: set[str]) -> None:
+        for content in contents:
+            if content is not None and not self._state.write(f"{TEXTS}/{digest_of(content)}", content):
+                self._unsaved[digest_of(content)] = content
+        self._unsaved = {digest: text for digest, text in self._unsaved.items() if digest in needed}
+        if self._state.save(FILE, value):
+            for digest in set(self._state.names(TEXTS)) - needed:
+                self._state.remove(f"{TEXTS}/{digest}")
+
+    async def text(self, digest: str) -> bytes | None:
+        if not digest.isalnum():
+            return None
+        if digest in self._unsaved:
+            return self._unsaved[digest]
+        content = await asyncio.to_thread(self._state.read, f"{TEXTS}/{digest}")
+        return content if content is not None and digest_of(content) == digest else None
+
+    def keep_copy(self, path: str, content: bytes) -> str:
+        """Save an edit of the file, and return where. Blocks, and raises OSError."""
+        name = f"{os.path.basename(path)}.{time.strftime('%Y%m%d-%H%M%S')}.{digest_of(content)[:6]}"
+        if self._state.write(f"{EDITS}/{name}", content):
+            return f"{self._state.path}/{EDITS}/{name}"
+        copy = os.path.join(os.path.dirname(path), f".{name}")  # hidden from the patterns of includes
+        write_atomic(copy, content, durable=True)
+        return copy
+
+
+def _trial_json(trial: Trial) -> Json:
+    return {
+        "version": trial.version.as_json(),
+        "before": list(trial.before),
+        "previous": trial.previous,
+        "generation": trial.generation,
+        "attempts": trial.attempts,
+    }

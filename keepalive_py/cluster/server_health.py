@@ -1,0 +1,30 @@
+"""What the checks of this node say about registered servers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from keepalive_py.cluster.decisions.lapses import Health
+from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.net import Address, Endpoint
+
+__all__ = ["health_of"]
+
+
+def health_of(services: Iterable[ServiceState], endpoints: Collection[Endpoint]) -> dict[Endpoint, Health]:
+    """A server passes if it does in any virtual server. A template, or DR, may give it another port."""
+    found: dict[Address, list[ServerState]] = {endpoint.address: [] for endpoint in endpoints}
+    for service in services:
+        for server in service.servers:
+            if (same_host := found.get(server.rs.endpoint.address)) is not None:
+                same_host.append(server)
+    return {endpoint: _judge(endpoint, found[endpoint.address]) for endpoint in endpoints}
+
+
+def _judge(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
+    servers = [server for server in same_host if server.rs.endpoint == endpoint] or same_host
+    checked = [server for server in servers if server.checkers]
+    if not checked:
+        return Health.UNCHECKED if servers else Health.UNUSED
+    failing = (any(each.has_run and not each.up for each in server.checkers) for server in checked)
+    return Health.FAILING if all(failing) else Health.PASSING

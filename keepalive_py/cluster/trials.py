@@ -1,0 +1,101 @@
+"""Try a version of the shared file on this node. Each step is saved first, so that a crash loses none."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from keepalive_py.cluster.local_version import LocalVersion, Trial
+from keepalive_py.cluster.switch import FileSwitch
+from keepalive_py.cluster.versions import Version, digest_of
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.dataclasses import replace
+from keepalive_py.system import log
+
+__all__ = ["Trials"]
+
+MAX_ATTEMPTS: Final = 3  # the version may be the reason why the daemon ends
+
+
+class Trials:
+    """The result is `running` or `failed` of `local`. Methods raise OSError."""
+
+    def __init__(self, block: Cluster, switch: FileSwitch, local: LocalVersion) -> None:
+        self._path = block.config_file
+        self._settle_time = block.settle_time
+        self._switch = switch
+        self._local = local
+
+    async def resume(self) -> None:
+        """Undo a trial that did not end. This needs no etcd; the version gets another one in its turn."""
+        local, trial = self._local, self._local.trial
+        if trial is None:
+            return
+        is_judged = local.failed is not None and local.failed.identity == trial.version.identity
+        if not is_judged and trial.attempts >= MAX_ATTEMPTS:
+            await self._fail(trial, f"the daemon ended {trial.attempts} times while it tried this version")
+        elif is_judged:
+            await self._end(trial)
+        elif not self._switch.is_in_use:
+            log.warning(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
+            await self._undo(trial)
+
+    async def run(self, version: Version, content: bytes) -> None:
+        local, switch, interrupted = self._local, self._switch, self._local.trial
+        log.info(f"Cluster: applying version {version.number} of {self._path}")
+        version = replace(version, digest=digest_of(content))
+        present = await self._keep_edit(version)
+        previous = await local.text(local.running.digest) if local.running else None
+        if previous is None and present != content:
+            previous = present
+        trial = Trial(
+            version,
+            tuple(sorted(switch.with_quorum())),
+            "" if previous is None else digest_of(previous),
+            switch.generation(),
+        )
+        if interrupted is not None:  # the present state may be that of the interrupted trial
+            attempts = interrupted.attempts + 1 if interrupted.version.identity == version.identity else 1
+            before = tuple(sorted({*interrupted.before, *trial.before}))
+            trial, previous = replace(interrupted, version=version, before=before, attempts=attempts), None
+        local.trial, switch.is_in_use = trial, True
+        await local.save(content, previous)
+        if failure := await switch.apply(self._path, content, set(trial.before), self._settle_time):
+            await self._fail(trial, failure)
+        else:
+            local.running, local.trial, local.failed = version, None, None
+            await local.save()
+
+    async def _fail(self, trial: Trial, failure: str) -> None:
+        number = trial.version.number
+        log.logger.error(f"Cluster: version {number} stops here: {failure}", kind="rollout_stopped")
+        self._local.failed = replace(trial.version, failure=failure)
+        await self._local.save()
+        log.warning(f"Cluster: going back to the previous {self._path}: {failure}")
+        await self._end(trial)
+
+    async def _end(self, trial: Trial) -> None:
+        await self._undo(trial)
+        self._local.trial = None
+        await self._local.save()
+
+    async def _undo(self, trial: Trial) -> None:
+        previous = await self._local.text(trial.previous)
+        if previous is not None:
+            await self._keep_edit(trial.version)
+        await self._switch.undo(self._path, previous, trial.generation)
+
+    async def _keep_edit(self, version: Version) -> bytes | None:
+        """Return the content of the file, and save a copy unless it is that of a version."""
+        local = self._local
+        content = await asyncio.to_thread(self._switch.read, self._path)
+        known = {version.digest, local.offered, local.running.digest if local.running else ""}
+        if local.trial is not None:
+            known |= {local.trial.previous, local.trial.version.digest}
+        if content is not None and digest_of(content) not in known:
+            copy = await asyncio.to_thread(local.keep_copy, self._path, content)
+            log.warning(f"Cluster: {self._path} was not published, and is replaced; a copy is in {copy}")
+            if local.running is not None:  # a node that joins has no edit, but any file
+                local.edit = copy
+                await local.save()
+        return content
