@@ -1,7 +1,7 @@
 """MISC_CHECK: a command exits with status 0. keepalived.conf(5).
 
 With `misc_dynamic` the statuses 2..255 are a success too, with a weight of status - 2. A command that is
-killed or exceeds `misc_timeout` is a failure.
+killed or exceeds `misc_timeout` is a failure. One that cannot be executed says nothing about the server.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import pwd
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, Final
 
-from keepalive_py.checkers.operations import Checker, Exit, Probe, Run
+from keepalive_py.checkers.operations import Checker, Exit, Probe, ProbeFailed, Run
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, extra_keyword, keyword
 from keepalive_py.config.schema.value_types import Account, Flag, Integer, Script, ScriptLine
@@ -20,7 +20,7 @@ from keepalive_py.health.checker_state import CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckEvent, CheckFailed, CheckPassed, CheckReported
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Verdict
+from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 
 TIMEOUT: Final = Integer(0, 4294)
 
@@ -116,6 +116,11 @@ class MiscCheck(CheckConfig):
     def identity(self) -> tuple[object, ...]:
         return (self.KIND, self.dynamic, self.script.argv, self.script.user, self.script.group)
 
+    def reload_identity(self) -> tuple[object, ...]:
+        script = self.script
+        path = script.link or script.argv[0]
+        return (self.KIND, self.dynamic, (path, *script.argv[1:]), script.user, script.group)
+
     def label(self) -> str:
         return self.script.argv[0]
 
@@ -147,7 +152,12 @@ def _exists(name: str, database: Callable[[str], object]) -> bool:
 
 
 def misc_check(config: MiscCheck) -> Probe:
-    result: Exit = yield Run(config.script, config.timeout or config.service_delay_loop)
+    try:
+        result: Exit = yield Run(config.script, config.timeout or config.service_delay_loop)
+    except ProbeFailed as failed:
+        if failed.reason is not Reason.FAULT:
+            raise
+        return Unknown(Reason.LOCAL_ERROR, failed.detail)
     return evaluate(result, config.dynamic)
 
 

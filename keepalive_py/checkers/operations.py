@@ -86,13 +86,16 @@ class OpenDatagram:
 
 @dataclass(frozen=True, slots=True)
 class StartTls:
-    """Perform a TLS handshake on the open connection, without verifying the peer (as keepalived).
-    `files`: client certificate; None: the engine's. Result: None."""
+    """Perform a TLS handshake on the open connection. `files`: client certificate; None: the engine's.
+    With `verify` the peer needs a certificate for `server_name` from a CA of `ca_file`, else of `files`, else
+    of the system. Result: None."""
 
     timeout: float = REMAINING
     server_name: str | None = None
     files: SslFiles | None = None
     clean_close: bool = False  # send close_notify and wait for the peer's
+    verify: bool = False
+    ca_file: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +109,19 @@ class Send:
 @dataclass(frozen=True, slots=True)
 class Receive:
     """Receive up to `limit` bytes, as soon as there are any; on a UDP socket one datagram. Result: bytes;
-    b"" at the end of the stream, or for an empty datagram."""
+    b"" at the end of the stream, or for an empty datagram.
+
+    `awaits_neighbour`: if the request has not left this host at the timeout, wait for the result of ARP or
+    neighbour discovery. It is for checks that take silence for success."""
 
     limit: int
     timeout: float = REMAINING
+    awaits_neighbour: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GetSource:
+    """Result: the local Endpoint of the open connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +184,7 @@ Operation = (
     | StartTls
     | Send
     | Receive
+    | GetSource
     | Ping
     | RequestWithTcpOption
     | Run

@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker, Connect, Probe, SendSyn, connection, source_of
+from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
 from keepalive_py.config.blocks.check import NetworkCheckConfig
-from keepalive_py.config.schema.declarations import keyword
+from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Flag
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.check_messages import ConnectionMessages
@@ -28,9 +29,17 @@ class TcpCheck(NetworkCheckConfig):
         "half_open", Flag(), default=False, since="ours",
         doc="Do not complete the connection, which halves the CPU time. Needs CAP_NET_RAW.",
     )  # fmt: skip
+    proxy_protocol: int | None = proxy_keyword()
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        if draft.values.get("half_open") and draft.values.get("proxy_protocol"):
+            summary = "half_open makes no connection for proxy_protocol"
+            draft.report("conflict", summary, "half_open is ignored", field="half_open")
+            draft.values["half_open"] = False
 
     def sharing_key(self) -> tuple[object, ...]:
-        return (*NetworkCheckConfig.identity(self), self.half_open)
+        return (*NetworkCheckConfig.identity(self), self.half_open, self.proxy_protocol)
 
 
 def operation(config: TcpCheck) -> Connect | SendSyn:
@@ -41,6 +50,8 @@ def operation(config: TcpCheck) -> Connect | SendSyn:
 
 def tcp_check(config: TcpCheck, connect: Connect | SendSyn) -> Probe:
     yield connect
+    if config.proxy_protocol:
+        yield from send_proxy_header(config.proxy_protocol, config.target)
     return PASSED
 
 

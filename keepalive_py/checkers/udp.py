@@ -1,8 +1,8 @@
 """UDP_CHECK: a datagram causes no ICMP error, or gets the expected reply. keepalived.conf(5).
 
-Without `require_reply` the check passes with any reply, or after `connect_timeout` without one. With it a
-reply is required, whose length and first bytes have to match. An empty datagram never matches a pattern
-(with keepalived it does).
+Without `require_reply` the check passes with any reply, or after `connect_timeout` without one, if the
+datagram has left this host. With it a reply is required, whose length and first bytes have to match. An empty
+datagram never matches a pattern (with keepalived it does).
 """
 
 from __future__ import annotations
@@ -73,7 +73,9 @@ def udp_check(config: UdpCheck) -> Probe:
     yield OpenDatagram(config.target, source_of(config))
     yield Send(config.payload, config.connect_timeout)
     try:
-        reply = yield Receive(config.max_reply_length + 1, config.connect_timeout)
+        reply = yield Receive(
+            config.max_reply_length + 1, config.connect_timeout, config.require_reply is None
+        )
     except ProbeFailed as failed:
         if failed.reason is Reason.TIMEOUT and config.require_reply is None:
             return PASSED

@@ -17,6 +17,8 @@ from keepalive_py.config.secret import HIDDEN
 
 __all__ = ["has_secret", "redact", "secret_keywords"]
 
+# Those of checkers, which this package cannot import.
+CHECK_SECRETS: Final = ("http_header", "password")
 # A value ends with its line; a backslash at the end continues it (keepalived.conf(5)).
 _VALUE: Final = r"((?:[^\n]*\\\n)*[^\n]*)"
 _NO_SECRET: Final = r"\{|\d+[ \t]+file[ \t]+\S"  # a block, and `password ID file PATH`
@@ -31,7 +33,7 @@ Span = tuple[int, int]
 @cache
 def secret_keywords() -> frozenset[str]:
     """Return the names of all keywords that are declared with `secret=True`."""
-    names: set[str] = set()
+    names: set[str] = set(CHECK_SECRETS)
     grammars = [language({}).top]
     for grammar in grammars:
         grammars.extend(grammar.blocks.values())

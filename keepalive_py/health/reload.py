@@ -5,7 +5,7 @@ something), then over the new ones in new order (new, or gaining something). The
 once, at the end of the second pass, so replacing one server by another loses no quorum.
 
 Identity: a virtual server by address, port and protocol, or fwmark and family, or group name, index
-and protocol; a real server by address and port; a check by its `identity()`. What is kept is the same
+and protocol; a real server by address and port; a check by its `reload_identity()`. What is kept is the same
 object before and after. keepalived 2.4.3 matches in the same way, except for the protocol of a group.
 """
 
@@ -235,7 +235,7 @@ def _keep(
 def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     """Keep known checks. A new alpha check keeps a server down that is down, but takes no server out."""
     was_alive = server.alive
-    partners = paired(server.checkers, _identity, (check.identity() for check in rs.checks))
+    partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []
@@ -254,4 +254,4 @@ def _endpoint(server: ServerState) -> Hashable:
 
 
 def _identity(checker: CheckerState) -> Hashable:
-    return checker.config.identity()
+    return checker.config.reload_identity()

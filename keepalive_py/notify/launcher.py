@@ -7,7 +7,7 @@ from collections.abc import Callable
 from keepalive_py.checkers.operations import ProbeFailed
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.scripts import LaunchFailed
-from keepalive_py.notify.security import ScriptPolicy
+from keepalive_py.notify.security import ScriptPolicy, follow_link
 from keepalive_py.probing import Credentials, Engine
 from keepalive_py.probing.children import Child, Launcher, Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
@@ -41,6 +41,8 @@ class NotifyLauncher:
 
     def __init__(self, engine: Engine, resolve: ScriptCredentials) -> None:
         self.launcher = Launcher(engine.reactor, resolve)
+        for launcher in (self.launcher, engine.launcher):
+            launcher.follow_link = lambda script: follow_link(script, resolve.policy)
 
     def launch(self, script: Script, ended: Callable[[], None]) -> Child:
         def done(_outcome: Outcome) -> None:

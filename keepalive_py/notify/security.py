@@ -175,7 +175,9 @@ def decide(
         )
         return ScriptDecision(ScriptStatus.NOT_EXECUTABLE, None, (*remarks, text))
     path = written if policy.symlink_paths else real
-    usable = dataclasses.replace(script, argv=(path, *script.argv[1:]))
+    usable = dataclasses.replace(
+        script, argv=(path, *script.argv[1:]), link="" if path == written else written
+    )
     if not runs_with_root(status, runs_as):
         return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
     unsafe = "" if is_safe(written) else f"script '{written}'"
@@ -189,6 +191,11 @@ def decide(
     if policy.enforce:
         return ScriptDecision(ScriptStatus.REFUSED, None, (*remarks, f"{text} - disabling."))
     return ScriptDecision(ScriptStatus.INSECURE, usable, (*remarks, f"{text}."))
+
+
+def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
+    """Check the present target of a script's link like a new script. Return None if it must not run."""
+    return vet(dataclasses.replace(script, argv=(script.link, *script.argv[1:])), policy).script
 
 
 def named_files(arguments: Iterable[str]) -> Iterator[str]:

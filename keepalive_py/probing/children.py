@@ -90,6 +90,8 @@ class Launcher:
         self._reactor = reactor
         self._resolve = resolve
         self._environment = script_environment()
+        # Returns the script at the new target of its link, if it may run.
+        self.follow_link: Callable[[Script], Script | None] = lambda script: None
         self.kill_sequence = KILL_SEQUENCE
         self.running: set[Child] = set()
         self.stuck: set[Child] = set()  # SIGKILL had no effect, as in a call to a file system that hangs
@@ -100,8 +102,10 @@ class Launcher:
         Raises ProbeFailed(FAULT) if it cannot be executed, LocalProbeError if no child can be started.
         """
         if any(child.argv == script.argv for child in self.stuck):
-            raise ProbeFailed(Reason.FAULT, "its last run timed out and cannot be killed")
-        process = self._start(script)
+            raise ProbeFailed(Reason.TIMEOUT, "its last run timed out and cannot be killed")
+        is_moved = script.link and not os.path.exists(script.argv[0])
+        target = (self.follow_link(script) if is_moved else None) or script
+        process = self._start(target)
         try:
             end = open_end(process.pid)
         except OSError as error:
@@ -110,6 +114,7 @@ class Launcher:
             raise local_error(error.errno or 0, "waiting for a child") from None
         child = Child(self._reactor, self, process, end, timeout, on_exit)
         child.argv = script.argv
+        child.link_target = target.argv[0] if target.link else ""
         self.running.add(child)
         return child
 
@@ -203,6 +208,7 @@ class Child:
         "_process",
         "_reactor",
         "argv",
+        "link_target",
         "slot",
     )
 
@@ -223,6 +229,7 @@ class Child:
         self._is_timed_out = False
         self._on_exit: OnExit | None = on_exit
         self.argv: tuple[str, ...] = ()
+        self.link_target = ""
         self.slot = NOT_SCHEDULED
         reactor.add(end, self)
         self._set_deadline(reactor.clock() + timeout)
@@ -295,4 +302,7 @@ class Child:
             return ProbeFailed(Reason.FAULT, f"cannot be executed (status {status} of chroot)")
         if name == WRAPPER and status == WRAPPER_FAILED:
             return LocalProbeError(Reason.LOCAL_ERROR, "chroot could not change the user")
+        if status and self.link_target and not os.path.exists(self.link_target):
+            # Its interpreter may not have found it, or the files beside it.
+            return LocalProbeError(Reason.LOCAL_ERROR, f"{self.link_target} was removed while it ran")
         return Exit(status=status, timed_out=self._is_timed_out)

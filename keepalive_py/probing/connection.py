@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import select
 import socket
+import termios
 from collections.abc import Callable
 from socket import SocketType
 from struct import Struct
@@ -12,7 +14,7 @@ from typing import Any, Final
 from keepalive_py.checkers.operations import Source
 from keepalive_py.probing.errno_map import classify_errno, local_error
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.probing.sockets import SockAddr, open_socket
+from keepalive_py.probing.sockets import IP_RECVERR, SockAddr, open_socket
 
 __all__ = ["PENDING", "Connection", "RingConnection"]
 
@@ -55,6 +57,8 @@ class Connection:
         self._reactor = reactor
         self._on_progress = on_progress
         self._is_stream = kind == socket.SOCK_STREAM
+        if not self._is_stream:  # without it the kernel hides "host unreachable" (udp(7))
+            self._socket.setsockopt(*IP_RECVERR[family], 1)
         self.unsent: memoryview | bytes = b""
         self.limit = 0  # bytes that `receive` returns at most
         self.readable = self.writable = self.closed = False
@@ -110,6 +114,10 @@ class Connection:
     def time_to_connect(self) -> float | None:
         """Return how long it took to open the connection that is still waited for; None: it is not open."""
         return None
+
+    def has_queued_bytes(self) -> bool:
+        """Return whether this host still has what was sent, as while it waits for a reply to ARP."""
+        return any(fcntl.ioctl(self._fd, termios.TIOCOUTQ, bytes(4)))
 
     def send(self, data: bytes) -> Any:
         """Send all of `data`; `flush` is the operation to repeat."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Generator
+from ipaddress import ip_address
 from typing import Any, Final, Protocol
 
 from keepalive_py.checkers.operations import (
     Calculate,
     Connect,
+    GetSource,
     OpenDatagram,
     Ping,
     Probe,
@@ -40,6 +42,8 @@ MAX_READS: Final = 16  # in a row, before other probes get their turn
 CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
 CONNECTION: Final = "connection"  # in the text of a timeout
 REPLY: Final = "answer"
+FIRST_DATAGRAM: Final = "datagram"  # a REPLY whose request may still wait for ARP
+NEIGHBOUR_TIMEOUT: Final = 5.0  # seconds; by default the kernel gives up after three requests in 3 s
 
 
 class ProbeContext(Protocol):
@@ -221,6 +225,8 @@ class ProbeRun:
         self._alarm = NO_DEADLINE
         if now >= self.deadline and self._awaited is CONNECTION:
             self._extend_for_reply()
+        elif now >= self.deadline and self._awaited is FIRST_DATAGRAM:
+            self._extend_for_neighbour()
         if now < self.deadline:
             if self.deadline < NO_DEADLINE:
                 self._set_alarm()
@@ -240,6 +246,11 @@ class ProbeRun:
         if isinstance(connection, Connection) and (seconds := connection.time_to_connect()) is not None:
             self._awaited = REPLY
             self.deadline = min(self.deadline + seconds, self._end)
+
+    def _extend_for_neighbour(self) -> None:
+        self._awaited = REPLY
+        if isinstance(self.connection, Connection) and self.connection.has_queued_bytes():
+            self.limit_time(NEIGHBOUR_TIMEOUT)
 
     def wait_for(self, awaited: str, timeout: float, operation: Callable[[], Any] | None = None) -> Any:
         """Wait for `operation`, or for the task if there is none."""
@@ -300,7 +311,7 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
 def _start_tls(run: ProbeRun, request: StartTls) -> Any:
     assert isinstance(run.connection, Connection)
     files = request.files or run.context.ssl_files
-    tls = TlsConnection(run.connection, request.server_name, files, request.clean_close)
+    tls = TlsConnection(run.connection, request, files)
     run.connection = tls
     return _try(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
 
@@ -319,7 +330,14 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     if run.reads_left < 0:
         run.reactor.backlog.append(run.on_progress)
         return run.wait_for(REPLY, request.timeout, connection.receive)
-    return _try(run, REPLY, request.timeout, connection.receive(), connection.receive)
+    awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
+    return _try(run, awaited, request.timeout, connection.receive(), connection.receive)
+
+
+def _get_source(run: ProbeRun, request: GetSource) -> Endpoint:
+    assert run.connection is not None
+    host, port, *_ = run.connection.local_address()
+    return Endpoint(ip_address(host.partition("%")[0]), port)
 
 
 def _try(run: ProbeRun, awaited: str, timeout: float, result: Any, operation: Callable[[], Any]) -> Any:
@@ -372,6 +390,7 @@ HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {
     StartTls: _start_tls,
     Send: _send,
     Receive: _receive,
+    GetSource: _get_source,
     Ping: _ping,
     RequestWithTcpOption: _request_with_option,
     Run: _run_script,

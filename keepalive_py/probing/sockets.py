@@ -13,10 +13,14 @@ from keepalive_py.checkers.operations import ANYWHERE, Source
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.errno_map import local_error
 
-__all__ = ["SockAddr", "encode_sockaddr", "open_socket", "sockaddr"]
+__all__ = ["IP_RECVERR", "SockAddr", "encode_sockaddr", "open_socket", "sockaddr"]
 
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 IP_BIND_ADDRESS_NO_PORT: Final = 24  # linux/in.h; in Python's socket module from 3.12
+IP_RECVERR: Final[dict[int, tuple[int, int]]] = {  # level and option, by family
+    socket.AF_INET: (socket.IPPROTO_IP, 11),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 25),
+}
 
 SOCKADDR_IN: Final = Struct("=H2s4s8x")
 SOCKADDR_IN6: Final = Struct("=H2sI16sI")

@@ -1,18 +1,19 @@
 """TLS for probes: OpenSSL works on memory buffers and never touches the socket.
 
-As in keepalived, the peer is not verified, and old protocol versions, short keys and servers without secure
-renegotiation are accepted: a check tests whether the service answers, not its certificate.
+Unless a check asks for verification, old protocol versions, short keys, any certificate and servers without
+secure renegotiation are accepted, as in keepalived: a check tests whether the service answers.
 """
 
 from __future__ import annotations
 
+import os
 import ssl
 import warnings
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from keepalive_py.checkers.operations import ProbeFailed
+from keepalive_py.checkers.operations import ProbeFailed, StartTls
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Reason
 from keepalive_py.probing.connection import PENDING, Connection
@@ -27,16 +28,11 @@ MAX_RECORD_SIZE: Final = 17 * 1024  # RFC 8446 5.2, with overhead
 
 
 @lru_cache(maxsize=64)
-def client_context(files: SslFiles | None) -> ssl.SSLContext:
+def client_context(
+    files: SslFiles | None, verify: bool = False, ca_file: str | None = None
+) -> ssl.SSLContext:
     """Return the context for a client certificate. Raises LocalProbeError if its files cannot be used."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # old versions are accepted on purpose
-        context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
-    context.options |= OP_LEGACY_SERVER_CONNECT | ssl.OP_NO_TICKET
-    context.set_ciphers(CIPHERS)
+    context = _verifying_context(ca_file or (files.ca if files else None)) if verify else _lenient_context()
     if files is not None and files.certificate is not None:
         try:
             # Without a password, even an empty one, OpenSSL would ask on the terminal.
@@ -50,15 +46,43 @@ def client_context(files: SslFiles | None) -> ssl.SSLContext:
     return context
 
 
+def _verifying_context(ca_file: str | None) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.options |= ssl.OP_NO_TICKET
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may have an intermediate CA
+    if ca_file is None:
+        paths = ssl.get_default_verify_paths()
+        if paths.cafile is None and not (paths.capath and os.listdir(paths.capath)):
+            raise LocalProbeError(Reason.LOCAL_ERROR, "this host has no CA certificates: set tls_ca")
+        context.set_default_verify_paths()
+        return context
+    try:
+        context.load_verify_locations(ca_file)
+    except (OSError, ValueError) as error:
+        raise LocalProbeError(Reason.LOCAL_ERROR, f"CA certificates {ca_file}: {error}") from None
+    return context
+
+
+def _lenient_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # old versions are accepted on purpose
+        context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+    context.options |= OP_LEGACY_SERVER_CONNECT | ssl.OP_NO_TICKET
+    context.set_ciphers(CIPHERS)
+    return context
+
+
 class TlsConnection:
     """The client side of TLS over a `Connection`, with the same operations."""
 
     __slots__ = ("_connection", "_incoming", "_outgoing", "_tls", "clean_close", "limit")
 
-    def __init__(
-        self, connection: Connection, server_name: str | None, files: SslFiles | None, clean_close: bool
-    ) -> None:
-        self.clean_close = clean_close
+    def __init__(self, connection: Connection, request: StartTls, files: SslFiles | None) -> None:
+        server_name = request.server_name
+        self.clean_close = request.clean_close
         self.limit = 0
         self._connection = connection
         self._incoming = ssl.MemoryBIO()
@@ -66,7 +90,7 @@ class TlsConnection:
         if not entropy.is_available():
             raise LocalProbeError(Reason.LOCAL_ERROR, entropy.MISSING)
         try:
-            self._tls = client_context(files).wrap_bio(
+            self._tls = client_context(files, request.verify, request.ca_file).wrap_bio(
                 self._incoming, self._outgoing, server_hostname=server_name
             )
         except ValueError as error:
@@ -131,4 +155,6 @@ class TlsConnection:
 
 
 def _tls_failure(error: ssl.SSLError) -> ProbeFailed:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return ProbeFailed(Reason.TLS, f"certificate verify failed: {error.verify_message}")
     return ProbeFailed(Reason.TLS, (error.reason or str(error)).lower().replace("_", " "))

@@ -1,16 +1,18 @@
 """HTTP/1.0 and 1.1 for checks: one GET request, and the end of its response. Pure.
 
-The request is the one of keepalived, byte for byte. The response is read as keepalived reads it (any protocol
-name, a status of three digits, headers below 4095 bytes, chunks not decoded) with two differences. A status
-line without a reason and header lines that end with LF alone are accepted (RFC 9112 sections 2.2 and 4). And
-a response ends where its framing says so (RFC 9112 section 6.3), not only with the connection: a server that
-keeps the connection open does not let the check time out.
+The request is the one of keepalived, byte for byte, unless it has more fields.
+
+The response is read as keepalived reads it (any protocol name, a status of three digits, headers below 4095
+bytes, chunks not decoded) with two differences. A status line without a reason and header lines that end with
+LF alone are accepted (RFC 9112 sections 2.2 and 4). And a response ends where its framing says so (RFC 9112
+section 6.3), not only with the connection: a server that keeps the connection open does not let the check
+time out.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -30,12 +32,19 @@ LENGTH_DIGITS: Final = 18
 CHUNKED, UNTIL_CLOSED = -1, -2  # instead of the length of a body
 
 
-def encode_get(path: str, host: str, protocol: str) -> bytes:
-    """Encode the request. `protocol` is a key of PROTOCOLS, `host` the value of the Host field."""
+def encode_get(path: str, host: str, protocol: str, *more: Sequence[str]) -> bytes:
+    """Encode the request. `protocol` is a key of PROTOCOLS, `host` the value of the Host field. Each of
+    `more` has lines `Name: value`, which replace the earlier fields of their names."""
     version, close = PROTOCOLS[protocol]
-    connection = "Connection: close\r\n" if close else ""
-    text = f"GET {path} HTTP/{version}\r\nUser-Agent: {USER_AGENT}\r\n{connection}Host: {host}\r\n\r\n"
-    return text.encode("utf-8", "surrogateescape")
+    fields = [f"User-Agent: {USER_AGENT}", *(["Connection: close"] if close else ()), f"Host: {host}"]
+    for lines in filter(None, more):
+        names = set(map(_field_name, lines))
+        fields = [*(field for field in fields if _field_name(field) not in names), *lines]
+    return "\r\n".join((f"GET {path} HTTP/{version}", *fields, "\r\n")).encode("utf-8", "surrogateescape")
+
+
+def _field_name(line: str) -> str:
+    return line.partition(":")[0].lower()
 
 
 def end_of_headers(head: bytes) -> int:

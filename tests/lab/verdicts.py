@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.model import CheckConfig
+from keepalive_py.config.model import CheckConfig, SslFiles
 from keepalive_py.health.verdict import Verdict
 from keepalive_py.probing import Engine
 
 LIMIT = 20.0  # seconds
 
 
-async def first_verdict(check: CheckConfig) -> Verdict:
+async def first_verdict(check: CheckConfig, files: SslFiles | None = None) -> Verdict:
     engine = Engine(registry=REGISTRY, on_error=lambda _reason, _text: None)
+    engine.ssl_files = files
     loop = asyncio.get_running_loop()
     engine.attach(loop)
     verdicts: asyncio.Future[Verdict] = loop.create_future()

@@ -26,6 +26,8 @@ from keepalive_py.checkers.operations import (
     StartTls,
     connection,
 )
+from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
+from keepalive_py.checkers.web.headers import header_keyword
 from keepalive_py.checkers.web.regex import IGNORED, OPTIONS, TooSlow, UnusablePattern, compile_pattern
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import (
@@ -51,6 +53,7 @@ from keepalive_py.config.schema.value_types import (
     Text,
     Word,
 )
+from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import QUIET_UNTIL_UP, CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckFailed, CheckPassed, CheckReported, PartPassed
@@ -89,6 +92,8 @@ def _two_numbers(line: Any) -> tuple[int, int]:
 class Url:
     """One `url` block of HTTP_GET."""
 
+    QUOTES_UNKNOWN_WORDS: ClassVar = True
+
     path: str = keyword("path", Word(), default="", doc="Path to request.")
     digest: bytes | None = keyword(
         "digest",
@@ -111,6 +116,7 @@ class Url:
         on_missing=OnMissingValue.ERROR,
         doc="Host header of the request.",
     )
+    headers: tuple[Secret, ...] = header_keyword("A header of this request; it replaces that of the check.")
     regex: str | None = keyword(
         "regex",
         RegexLine(),
@@ -215,6 +221,7 @@ class HttpCheckConfig(NetworkCheckConfig):
     """The keywords that HTTP_GET and SSL_GET share."""
 
     BEHAVIOUR: ClassVar = CheckBehaviour(rules=QUIET_UNTIL_UP, longer_wait_while_down=True)
+    QUOTES_UNKNOWN_WORDS: ClassVar = True
     DEFAULTS: ClassVar = {"delay_before_retry": 3.0}
     EXTRA_KEYWORDS: ClassVar = (
         extra_keyword("nb_get_retry", Integer(0), into="retry", deprecated="retry", doc="Old name of retry."),
@@ -244,6 +251,8 @@ class HttpCheckConfig(NetworkCheckConfig):
     fast_recovery: bool = keyword(
         "fast_recovery", Switch(), default=False, doc="While down, request the next url without delay."
     )
+    headers: tuple[Secret, ...] = header_keyword("A header of the requests.")
+    proxy_protocol: int | None = proxy_keyword()
     urls: tuple[Url, ...] = ()
 
     @classmethod
@@ -280,8 +289,9 @@ class Request:
         host = url.virtualhost or config.virtualhost or host_of(config.target)
         self.url = url
         self.hello = hello
-        data = encode_get(url.path, host, config.http_protocol)
-        self.connect = connection(config, b"" if hello else data)
+        headers = ([header.text for header in block.headers] for block in (config, url))
+        data = encode_get(url.path, host, config.http_protocol, *headers)
+        self.connect = connection(config, b"" if hello or config.proxy_protocol else data)
         self.send = Send(data, config.connect_timeout)
         self.first_read = Receive(CHUNK_SIZE, config.connect_timeout)
         self.next_read = Receive(CHUNK_SIZE, read_timeout)
@@ -327,8 +337,11 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
     url = request.url
     try:
         yield request.connect
-        if request.hello is not None:
-            yield request.hello
+        if not request.connect.data:
+            if config.proxy_protocol:
+                yield from send_proxy_header(config.proxy_protocol, config.target)
+            if request.hello is not None:
+                yield request.hello
             yield request.send
         reader = ResponseReader()
         body = Body(url)
@@ -453,7 +466,8 @@ def sharing_key(config: HttpCheckConfig) -> object:
     """Return None for several urls: subscribers of a shared probe would each get only some verdicts."""
     if len(config.urls) != 1:
         return None
-    return (config.identity(), config.http_protocol, config.enable_sni, config.urls)
+    request = (config.http_protocol, config.enable_sni, config.headers, config.proxy_protocol)
+    return (config.identity(), *request, config.urls)
 
 
 def at_most(config: HttpCheckConfig) -> float:

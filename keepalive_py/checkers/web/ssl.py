@@ -1,7 +1,7 @@
 """SSL_GET: HTTP_GET over TLS. keepalived.conf(5).
 
-The server's certificate is not verified. `connect_timeout` applies to the connection with the handshake,
-to sending the request, and to reading the response.
+The server's certificate is verified only with `tls_verify`. `connect_timeout` applies to the connection with
+the handshake, to sending the request, and to reading the response.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from keepalive_py.checkers.web.http import (
     http_get,
     sharing_key,
 )
-from keepalive_py.config.schema.declarations import keyword
-from keepalive_py.config.schema.value_types import Block, Switch
+from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
+from keepalive_py.config.schema.value_types import Block, Switch, Text
 from keepalive_py.dataclasses import dataclass
 
 PORT: Final = re.compile(r":[0-9]*\Z")
@@ -46,7 +46,28 @@ class SslGet(HttpCheckConfig):
     tls_compliant: bool = keyword(
         "tls_compliant", Switch(), default=False, doc="Send close_notify before closing the connection."
     )
+    tls_verify: bool = keyword(
+        "tls_verify",
+        Switch(),
+        default=False,
+        since="ours",
+        doc="Require a valid certificate for sni_name, else the virtualhost, else the address.",
+    )
+    tls_ca: str | None = keyword(
+        "tls_ca",
+        Text(),
+        default=None,
+        since="ours",
+        on_missing=OnMissingValue.ERROR,
+        doc="File with the CA certificates for tls_verify; by default `ca` of SSL, else those of the system.",
+    )
     urls: tuple[SslUrl, ...] = keyword("url", Block(SslUrl), repeated=True, default=(), doc="A request.")
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        HttpCheckConfig.on_finish(draft)
+        if draft.values.get("tls_ca") is not None and not draft.values.get("tls_verify"):
+            draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca")
 
 
 def sequence(config: SslGet) -> Sequence:
@@ -56,7 +77,16 @@ def sequence(config: SslGet) -> Sequence:
 
 def hello(config: SslGet, url: SslUrl) -> StartTls:
     clean_close = config.tls_compliant if url.tls_compliant is None else url.tls_compliant
+    if config.tls_verify:
+        name = certified_name(config, url)
+        return StartTls(REMAINING, name, clean_close=clean_close, verify=True, ca_file=config.tls_ca)
     return StartTls(REMAINING, server_name(config, url), clean_close=clean_close)
+
+
+def certified_name(config: SslGet, url: SslUrl) -> str:
+    """Return the name that the certificate must have. It is sent as SNI, unless it is an address."""
+    host = url.virtualhost or config.virtualhost or str(config.target)
+    return config.sni_name or PORT.sub("", host).strip("[]")
 
 
 def server_name(config: SslGet, url: SslUrl) -> str | None:
@@ -72,7 +102,9 @@ def server_name(config: SslGet, url: SslUrl) -> str | None:
 
 def identical_ssl(config: SslGet) -> object:
     key = sharing_key(config)
-    return None if key is None else (key, config.tls_compliant, config.urls[0].tls_compliant)
+    if key is None:
+        return None
+    return (key, config.tls_compliant, config.urls[0].tls_compliant, config.tls_verify, config.tls_ca)
 
 
 CHECKER: Final = Checker(

@@ -140,6 +140,10 @@ class CheckConfig:
     def identity(self) -> tuple[object, ...]:
         return (self.KIND,)
 
+    def reload_identity(self) -> tuple[object, ...]:
+        """Return `identity()` without what may change at a reload: the target of a script's link."""
+        return self.identity()
+
     def label(self) -> str:
         """Return the name of this check in log lines, after its real server: the program of MISC_CHECK, the
         instance of BFD_CHECK, the file of FILE_CHECK. Empty for all others."""

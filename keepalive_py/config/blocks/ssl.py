@@ -28,8 +28,7 @@ class SslFiles:
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,
-        doc="File with CA certificates.",
-        no_effect_reason="keepalived loads it, but verifies no certificate, and neither do we",
+        doc="File with CA certificates, for checks with `tls_verify`.",
     )
     certificate: str | None = keyword(
         "certificate",

@@ -309,6 +309,10 @@ def _collect_keywords(block: type) -> tuple[Keyword, ...]:
 
 @cache
 def has_secrets(block: type) -> bool:
+    """Tell whether an unknown word of the block may be part of a secret. A block in which old keywords are
+    far more likely sets `QUOTES_UNKNOWN_WORDS`."""
+    if getattr(block, "QUOTES_UNKNOWN_WORDS", False):
+        return False
     return dataclasses.is_dataclass(block) and any(keyword.secret for keyword in keywords_of(block))
 
 

@@ -56,13 +56,14 @@ Report = Callable[[str, str], None]  # code and summary of an error
 @dataclass(frozen=True, slots=True)
 class Script:
     """A configured command. `argv` is executed, `command` is the text as written, for logs. `user` and
-    `group` None: the default user of scripts."""
+    `group` None: the default user of scripts. `link` is the configured path if `argv` has its target."""
 
     argv: tuple[str, ...]
     command: str
     user: str | None = None
     group: str | None = None
     where: Span | None = field(default=None, compare=False)
+    link: str = field(default="", compare=False)
 
 
 def only_word(line: LogicalLine, expected: str) -> str:

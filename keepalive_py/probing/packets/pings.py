@@ -20,7 +20,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Family, family_of
 from keepalive_py.probing.errno_map import PEER_ERRORS, LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.probing.sockets import open_socket, sockaddr
+from keepalive_py.probing.sockets import IP_RECVERR, open_socket, sockaddr
 from keepalive_py.wire.icmp import Echo, encode_echo, parse_echo, parse_reply, strip_ip_header
 from keepalive_py.wire.padding import payload
 
@@ -29,7 +29,6 @@ __all__ = ["PendingEcho", "Pings"]
 MAX_PACKETS: Final = 64  # read for one event
 MAX_PACKET_SIZE: Final = 65535
 PROTOCOL: Final = {Family.INET: socket.IPPROTO_ICMP, Family.INET6: socket.IPPROTO_ICMPV6}
-IP_RECVERR: Final = {Family.INET: (socket.IPPROTO_IP, 11), Family.INET6: (socket.IPPROTO_IPV6, 25)}
 SO_EE_ORIGIN_LOCAL: Final = 1  # linux/errqueue.h
 EXTENDED_ERROR: Final = struct.Struct("=IBBBxII")  # struct sock_extended_err of linux/errqueue.h
 ICMP_FILTER: Final = (255, 1)  # SOL_RAW, linux/icmp.h: a mask of the types that are dropped

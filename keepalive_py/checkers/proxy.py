@@ -1,0 +1,31 @@
+"""`proxy_protocol` in checks over TCP: for servers that expect the PROXY header on each connection."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from keepalive_py.checkers.operations import GetSource, Operation, Send
+from keepalive_py.config.schema.declarations import OnMissingValue, keyword
+from keepalive_py.config.schema.value_types import Choice
+from keepalive_py.net import Endpoint
+from keepalive_py.wire.proxy import LOCAL_V2, encode_v1
+
+__all__ = ["proxy_keyword", "send_proxy_header"]
+
+
+def proxy_keyword() -> Any:
+    """Return the field, whose value is the version, or None."""
+    return keyword(
+        "proxy_protocol",
+        Choice({"v1": 1, "v2": 2}),
+        default=None,
+        since="ours",
+        on_missing=OnMissingValue.ERROR,
+        doc="Begin the connection with a header of the PROXY protocol.",
+    )
+
+
+def send_proxy_header(version: int, target: Endpoint) -> Generator[Operation, Any, None]:
+    """Send the header on the open connection, within the rest of its timeout."""
+    yield Send(encode_v1((yield GetSource()), target) if version == 1 else LOCAL_V2)

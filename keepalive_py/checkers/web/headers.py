@@ -1,0 +1,55 @@
+"""`http_header`: more fields for the requests of HTTP_GET and SSL_GET. Any of them may be a secret."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, OnMissingValue, keyword
+from keepalive_py.dataclasses import dataclass
+
+__all__ = ["header_keyword"]
+
+NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)  # RFC 9110 section 5.1
+CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+NO_BODY: Final = "another field: the request has no body"
+RESERVED: Final[Mapping[str, str]] = {
+    "host": "another field: `virtualhost` sets Host",
+    "content-length": NO_BODY,
+    "transfer-encoding": NO_BODY,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class HeaderKind(Kind):
+    """`NAME VALUE`, `NAME: VALUE` or `"NAME: VALUE"`. The value is the line of the request."""
+
+    name: str = "name value"
+
+    def parse(self, line: LogicalLine) -> str:
+        first, *others = line.texts[1:] or [""]
+        name, _, start = first.partition(":")
+        value = " ".join((start, *others)).strip(" \t")
+        if not value:
+            raise MissingValue(line.keyword, 'a name and a value, such as Authorization "Bearer x"')
+        if not NAME.fullmatch(name) or CONTROL.search(value):
+            raise BadValue("not a header", expected="a name of letters, digits and `-`, then a line of text")
+        if name.lower() in RESERVED:
+            raise BadValue("not a free header", expected=RESERVED[name.lower()])
+        return f"{name}: {value}"
+
+
+def header_keyword(doc: str) -> Any:
+    """Return the field, whose value is a tuple of Secrets."""
+    return keyword(
+        "http_header",
+        HeaderKind(),
+        default=(),
+        repeated=True,
+        secret=True,
+        since="ours",
+        on_missing=OnMissingValue.ERROR,
+        doc=doc,
+    )
