@@ -6,6 +6,8 @@ only triggers a comparison: after a quiet period the files are compared with the
 time and mode. Other files in the same directory, and changes that were undone, do not count. Without
 events (the kernel has no inotify instance or watch left) the files are polled.
 
+A change counts once no writer has the file open. Where the kernel does not tell that, the events do.
+
 See inotify(7), glob(7).
 """
 
@@ -13,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import stat
 from collections.abc import Callable, Iterable
@@ -25,9 +28,13 @@ from watchdog.observers.api import BaseObserver, ObservedWatch
 
 from keepalive_py.config.language.source import WILDCARD
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.writers import has_writer
 
 SETTLE_TIME = 0.5  # seconds without an event before the files are looked at
 MAX_SETTLE_TIME = 5.0  # seconds after which they are looked at although it is not quiet
+WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
+# Seconds after its last write for which a file counts as open if only events say so: utime(2) looks the same.
+MAX_WRITER_PAUSE = 60.0
 POLL = 5.0  # seconds between looks where there are no events
 # Without "opened" and "closed after reading": every program that starts does that in /etc.
 STIRRING: list[type[FileSystemEvent]] = [
@@ -40,6 +47,8 @@ STIRRING: list[type[FileSystemEvent]] = [
     events.FileDeletedEvent,
     events.FileModifiedEvent,
     events.FileMovedEvent,
+    # Since watchdog 7 a change of the mode is no modification.
+    *filter(None, (getattr(events, name, None) for name in ("FileAttribEvent", "EventsLostEvent"))),
 ]
 TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 
@@ -75,6 +84,8 @@ class FileWatch:
         self._timer: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         self._latest = 0.0
+        self._written: dict[str, float] = {}  # real paths that were not closed since, with the time
+        self._warn_at: float | None = None  # while a writer is waited for
         self._observe()
 
     def _observe(self) -> None:
@@ -142,10 +153,20 @@ class FileWatch:
         if self._timer is None:  # else it is about to be looked at anyway
             self._look()
 
-    def _stirred(self) -> None:
+    def _stirred(self, event: FileSystemEvent) -> None:
         """Schedule a comparison, from the thread of watchdog."""
         with contextlib.suppress(RuntimeError):  # the loop is closed at the end of the daemon
-            self._loop.call_soon_threadsafe(self._settle)
+            self._loop.call_soon_threadsafe(self._on_event, event)
+
+    def _on_event(self, event: FileSystemEvent) -> None:
+        if not event.is_directory:
+            path, now = os.path.realpath(os.fsdecode(event.src_path)), self._loop.time()
+            if isinstance(event, events.FileModifiedEvent):
+                self._written[path] = now
+            elif event.event_type in ("closed", "created", "deleted", "moved"):
+                self._written.pop(path, None)
+                self._written.pop(os.path.realpath(os.fsdecode(event.dest_path or path)), None)
+        self._settle()
 
     def _settle(self) -> None:
         """Compare after a quiet period, at most MAX_SETTLE_TIME after the first event."""
@@ -161,23 +182,45 @@ class FileWatch:
         self._wanted |= _matching(self._patterns)
         self._watch_directories()
         signature = _signature(self._patterns)
+        oldest = self._loop.time() - MAX_WRITER_PAUSE
+        self._written = {path: at for path, at in self._written.items() if at > oldest}
         if (
             all(signature.get(path) == was for path, was in self._seen.items())
             and signature.keys() <= self._seen.keys()
         ):
             return
+        if unfinished := next((path for path in signature if self._is_open(path, signature[path])), None):
+            self._wait_for_writer(unfinished)
+            return
+        self._warn_at = None
         self._seen = signature
         self._wanted = _directories(self._patterns, signature)
         self._watch_directories()
         self._changed()
 
+    def _is_open(self, path: str, identity: Identity | None) -> bool:
+        before = self._seen.get(path)
+        if identity is None or (before is not None and before[:4] == identity[:4]):  # at most another mode
+            return False
+        is_open = has_writer(path)
+        return os.path.realpath(path) in self._written if is_open is None else is_open
+
+    def _wait_for_writer(self, path: str) -> None:
+        now = self._loop.time()
+        if self._warn_at is None:
+            self._warn_at = now + WRITER_WARNING
+        if now >= self._warn_at:
+            self._warn_at = math.inf
+            self._trouble(f"{path} is still open for writing: the reload waits until it is closed")
+        self._settle()
+
 
 class _ChangeHandler(FileSystemEventHandler):
-    def __init__(self, stirred: Callable[[], None]) -> None:
+    def __init__(self, stirred: Callable[[FileSystemEvent], None]) -> None:
         self._tell = stirred
 
     def on_any_event(self, event: FileSystemEvent) -> None:
-        self._tell()
+        self._tell(event)
 
 
 def said(error: OSError | RuntimeError) -> str:

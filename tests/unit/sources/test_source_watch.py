@@ -11,7 +11,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from until import until
 
+from keepalive_py.sources import watch
 from keepalive_py.sources.watch import TICK, FileWatch
 
 QUIET = 0.05
@@ -250,3 +252,19 @@ async def test_without_inotify_the_files_are_looked_at(
         await watched.nothing(file)
     finally:
         watched.watch.close()
+
+
+@pytest.mark.parametrize("has_leases", [True, False])
+@pytest.mark.parametrize("name", ["keepalived.conf", "new.conf"])
+async def test_a_change_waits_for_its_writer(watched, file, monkeypatch, has_leases, name):
+    monkeypatch.setattr(watch, "WRITER_WARNING", 2 * QUIET)
+    if not has_leases:
+        monkeypatch.setattr(watch, "has_writer", lambda _: None)
+    watched.watch.configure([f"{file.parent}/*.conf"])
+    with file.with_name(name).open("w") as writer:
+        print("# generated", file=writer, flush=True)
+        await until(lambda: watched.troubles)
+        assert (watched.changes, "still open for writing" in watched.troubles[0]) == (0, True)
+    await watched.change()
+    file.chmod(0o700)
+    await watched.change()
