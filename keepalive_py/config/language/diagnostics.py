@@ -75,6 +75,7 @@ class Diagnostic:
     line; `label` is printed under the caret; `subject` is the exact place, `context` the head
     line of the block around it; `notes` say what happens now and what to do.
     `exit_class` is keepalived's class of the problem (None: keepalived is silent).
+    `omitted`: of those that a closing diagnostic stands for, the first with each summary.
     """
 
     severity: Severity
@@ -86,6 +87,7 @@ class Diagnostic:
     label: str = ""
     notes: tuple[str, ...] = ()
     exit_class: ExitClass | None = None
+    omitted: tuple[Diagnostic, ...] = field(default=(), compare=False, repr=False)
 
 
 def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClass.OK) -> int:
@@ -108,6 +110,7 @@ def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClas
 
 
 MAX_OF_A_KIND = 50
+MAX_OMITTED = 1000  # different summaries of a kind that are remembered beyond those
 
 
 @dataclass(slots=True)
@@ -122,6 +125,7 @@ class Diagnostics:
     count: int = 0  # with those that are not kept
     _seen: dict[tuple[str, str], int] = field(default_factory=dict)
     _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
+    _omitted: dict[tuple[str, str], dict[str, Diagnostic]] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
         self.count += 1
@@ -131,6 +135,9 @@ class Diagnostics:
             self.kept.append(diagnostic)
         else:
             self._dropped[key] = _worse(self._dropped.get(key, diagnostic), diagnostic)
+            omitted = self._omitted.setdefault(key, {})
+            if len(omitted) < MAX_OMITTED:
+                omitted.setdefault(diagnostic.summary, diagnostic)
 
     def extend(self, diagnostics: Iterable[Diagnostic]) -> None:
         for diagnostic in diagnostics:
@@ -139,18 +146,19 @@ class Diagnostics:
     def __iter__(self) -> Iterator[Diagnostic]:
         yield from self.kept
         for key, worst in self._dropped.items():
-            yield _and_more(worst, self._seen[key] - MAX_OF_A_KIND)
+            yield _and_more(worst, self._seen[key] - MAX_OF_A_KIND, tuple(self._omitted[key].values()))
 
 
 def _worse(one: Diagnostic, other: Diagnostic) -> Diagnostic:
     return max(one, other, key=lambda each: (each.severity, each.exit_class or ExitClass.OK))
 
 
-def _and_more(worst: Diagnostic, count: int) -> Diagnostic:
+def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) -> Diagnostic:
     return Diagnostic(
         worst.severity,
         worst.code,
         f"and {count} more of this kind in this file",
         subject=worst.subject,
         exit_class=worst.exit_class,
+        omitted=omitted,
     )

@@ -9,7 +9,6 @@ import os
 import pwd
 import socket
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
@@ -20,6 +19,7 @@ from keepalive_py.config.build import Loaded, scripts_of
 from keepalive_py.config.build import load as load_config
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
+from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.config.language.source import Source
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.preprocess.includes import escaped
@@ -297,20 +297,3 @@ def login() -> str:
 def new_errors(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
     """Return the errors of `after` that `before` does not have: only these prevent a reload."""
     return [each for each in new_diagnostics(before, after) if each.severity is Severity.ERROR]
-
-
-def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
-    """Return the diagnostics of `after` that `before` does not have, with repetitions."""
-    known = Counter(map(likeness, before))
-    new: list[Diagnostic] = []
-    for diagnostic in after:
-        if known[likeness(diagnostic)]:
-            known[likeness(diagnostic)] -= 1
-        else:
-            new.append(diagnostic)
-    return new
-
-
-def likeness(diagnostic: Diagnostic) -> tuple[Severity, str, str, str]:
-    """Return what does not change when lines move."""
-    return (diagnostic.severity, diagnostic.code, diagnostic.summary, diagnostic.context_title)

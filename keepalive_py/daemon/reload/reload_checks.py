@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import ExitClass, Severity
+from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import LoadedConfig, new_diagnostics
+from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import log

@@ -164,3 +164,52 @@ def test_a_check_is_not_lost_with_its_script(tmp_path: Path) -> None:
         == f"a check would be lost: Disabling misc script '{script}' since not found/accessible"
     )
     assert new_problems(options, after, after) == ""
+
+
+def test_emptied_pools_count_although_their_services_stay():
+    servers = [f"192.0.2.{number}" for number in range(1, 11)]
+    before = LoadedConfig(config_of(virtual_server(*servers) + TWO), ())
+    after = LoadedConfig(config_of(virtual_server(servers[0]) + TWO), ())
+    assert removal_limit_exceeded(Options(max_removals=74), before, after).removals == Removals(0, 2, 9, 12)
+    assert removal_limit_exceeded(Options(max_removals=75), before, after) is None
+
+
+def refusal(tmp_path, before, after):
+    options, loaded = Options(config_file=str(tmp_path / "lb.conf")), []
+    for text in (before, after):
+        (tmp_path / "lb.conf").write_text(text)
+        loaded.append(load(options))
+    assert loaded[0].errors
+    return new_problems(options, *loaded)
+
+
+def pool(count, old="retry 0", new="nb_get_retry 3", address="10.0.0.1"):
+    return virtual_server(*(f"192.0.2.{number + 1}" for number in range(count)), address=address).replace(
+        old, new
+    )
+
+
+@pytest.mark.parametrize("count", [1, 50, 70])
+@pytest.mark.parametrize(
+    "change",
+    [
+        ("retry 0", "nb_get_retry 3"),
+        ("delay_loop 60", "delay_loop 5s"),
+        ("protocol TCP", ""),
+        ("TCP_CHECK {", "HTTP_GET {\nurl {\npath /\n}\nnb_get_retry 3\nnb_sock_retry 2"),
+    ],
+)
+def test_more_servers_may_have_the_mistakes_of_the_running_ones(tmp_path, change, count):
+    more = pool(count + 1, *change) + pool(1, *change, address="10.0.0.2")
+    assert refusal(tmp_path, pool(count, *change), more) == ""
+
+
+@pytest.mark.parametrize("count", [1, 70])
+def test_another_word_is_new_also_behind_many_old_ones(tmp_path, count):
+    after = pool(count) + pool(1, new="retyr 3", address="10.0.0.2")
+    assert "`retyr` is not a keyword" in refusal(tmp_path, pool(count), after)
+
+
+def test_one_more_check_that_is_lost_is_new(tmp_path):
+    change = ("TCP_CHECK", "HTTP_GET")
+    assert "has no url" in refusal(tmp_path, pool(1, *change), pool(2, *change))

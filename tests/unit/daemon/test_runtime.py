@@ -40,7 +40,7 @@ def test_the_same_may_follow(read: Callable[[str], LoadedConfig]) -> None:
 def test_a_new_error_may_not_and_an_old_one_may_stay(read: Callable[[str], LoadedConfig]) -> None:
     assert "1 new error(s), the first: " in why(read(GOOD), read(GOOD + ERROR))
     assert why(read(GOOD + ERROR), read("\n\n" + GOOD + ERROR)) == ""
-    assert "1 new error(s)" in why(read(GOOD + ERROR), read(GOOD + ERROR + ERROR))
+    assert "1 new error(s)" in why(read(GOOD + ERROR), read(GOOD + ERROR + "lb_knid NAT\n"))
 
 
 def test_with_strict_no_error_may(read: Callable[[str], LoadedConfig]) -> None:

@@ -1,0 +1,52 @@
+"""Which diagnostics of a configuration the one before it did not have. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from keepalive_py.config.language.diagnostics import MAX_OMITTED, Diagnostic, Severity
+
+__all__ = ["new_diagnostics"]
+
+# These concern one line, which their summary quotes, and leave the blocks as they are. A file that runs with
+# such a line may get it again: each new server of a generator has it.
+HABITS: Final = frozenset({
+    "unknown-keyword", "deprecated", "default-used", "repeated", "order", "extra-words", "too-long",
+    "bad-number", "bad-value", "unknown-choice", "ports-differ", "port-zero", "fwmark-port",
+    "fwmark-protocol", "ops", "ops-fullnat", "fwmark-suspend",
+})  # fmt: skip
+
+
+def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
+    """Return those of `after` that `before` does not have. Repetitions count, except those of HABITS."""
+    known = Counter(map(_likeness, _with_omitted(before)))
+    new: list[Diagnostic] = []
+    for diagnostic in _with_omitted(after):
+        if not known[likeness := _likeness(diagnostic)]:
+            new.append(diagnostic)
+        elif not _is_habit(diagnostic):
+            known[likeness] -= 1
+    return new
+
+
+def _with_omitted(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
+    """Replace "and 7 more" by what it stands for, where the number does not matter."""
+    for diagnostic in diagnostics:
+        omitted = diagnostic.omitted
+        if 0 < len(omitted) < MAX_OMITTED and all(map(_is_habit, omitted)):
+            yield from omitted
+        else:
+            yield diagnostic
+
+
+def _is_habit(diagnostic: Diagnostic) -> bool:
+    hides_word = diagnostic.code == "unknown-keyword" and not diagnostic.summary.startswith("`")
+    return diagnostic.code in HABITS and not hides_word and not diagnostic.omitted
+
+
+def _likeness(diagnostic: Diagnostic) -> tuple[Severity, str, str, str]:
+    """Return what does not change when lines move."""
+    block = "" if _is_habit(diagnostic) else diagnostic.context_title
+    return (diagnostic.severity, diagnostic.code, diagnostic.summary, block)
