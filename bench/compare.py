@@ -47,6 +47,7 @@ TIMEOUT = 600.0  # seconds for a start or reload
 IDLE_CPU = 0.01  # seconds of CPU time in half a second of an idle daemon
 RELOADS = 3
 CPUCLOCK_SCHED = 2  # linux/posix-timers.h
+DIFFERENT = ", all different"
 CHECKS = {
     "TCP": "TCP_CHECK {\n  connect_timeout 5\n }",
     "HTTP": "HTTP_GET {\n  url {\n   path /health\n   status_code 200-299\n  }\n  connect_timeout 5\n }",
@@ -134,8 +135,11 @@ class Daemon:
         self.command += ["-f", str(self._config)]
         self._arguments = ["-C", "-n", "-l", "-G", *files]
 
-    def configure(self, kind: str, servers: int, interval: float, weight: int = 1) -> None:
-        """Write a file in which the last real server has `weight`."""
+    def configure(
+        self, kind: str, servers: int, interval: float, weight: int = 1, differ: bool = False
+    ) -> None:
+        """Write a file in which the last real server has `weight`. With `differ` no two blocks are equal, so
+        that none can be copied."""
         port, last = PORTS[self.name], servers - 1
         parts = ["global_defs {\n script_user root\n}\n"]
         for number in range(servers):
@@ -146,7 +150,10 @@ class Daemon:
                 )
                 parts.append(f" delay_loop {interval:g}\n lb_algo rr\n lb_kind NAT\n protocol TCP\n")
             parts.append(f" real_server 127.{1 + high}.{middle}.{low} {port} {{\n")
-            parts.append(f"  weight {weight if number == last else 1}\n  {CHECKS[kind]}\n }}\n")
+            check = CHECKS[kind]
+            if differ:
+                check = check.replace("/health", f"/health/{number}").replace("out 5", f"out 5.{number:06}")
+            parts.append(f"  weight {weight if number == last else 1}\n  {check}\n }}\n")
         self._config.write_text("".join(parts) + "}\n")
 
     @contextlib.contextmanager
@@ -226,12 +233,14 @@ def build_standin(directory: Path) -> str:
 Pair = tuple[Daemon, Daemon]
 
 
-def measure_checks(pair: Pair, kind: str, servers: int, seconds: float, directory: Path) -> Iterator[Row]:
+def measure_checks(
+    pair: Pair, kind: str, servers: int, seconds: float, directory: Path, differ: bool = False
+) -> Iterator[Row]:
     """Check RATE servers a second, and reload meanwhile."""
     with contextlib.ExitStack() as stack:
         acceptors = []
         for daemon in pair:
-            daemon.configure(kind, servers, servers / RATE)
+            daemon.configure(kind, servers, servers / RATE, differ=differ)
             acceptors.append(Server(kind, daemon, directory))
             stack.callback(acceptors[-1].close)
             stack.enter_context(daemon.running())
@@ -245,9 +254,8 @@ def measure_checks(pair: Pair, kind: str, servers: int, seconds: float, director
             time.sleep(1.0)
             for cost, daemon, acceptor, (cpu, accepted) in zip(costs, pair, acceptors, before, strict=True):
                 cost.append((daemon.cpu() - cpu) / max(1, acceptor.accepted - accepted) * 1e6)
-        limit = 1.0 if kind == "TCP" else 1.1
-        yield Row(f"CPU per {kind} check", *map(statistics.median, costs), "µs", limit)
-        if kind == "TCP":
+        yield Row(f"CPU per {kind} check{DIFFERENT * differ}", *map(statistics.median, costs), "µs", 1.0)
+        if kind == "TCP" and not differ:
             pauses = []
             for daemon, acceptor in zip(pair, acceptors, strict=True):
                 daemon.configure(kind, servers, servers / RATE, weight=2)
@@ -260,16 +268,16 @@ def measure_checks(pair: Pair, kind: str, servers: int, seconds: float, director
             yield Row(f"longest pause of the checks in a reload, {servers:,} servers", *pauses, "ms", 1.0)
 
 
-def measure_size(pair: Pair, servers: int) -> Iterator[Row]:
+def measure_size(pair: Pair, servers: int, differ: bool = False) -> Iterator[Row]:
     """Start and reload with checks so rare that they do not count."""
     results = []
     for daemon in pair:
-        daemon.configure("TCP", servers, 86400.0)
+        daemon.configure("TCP", servers, 86400.0, differ=differ)
         with daemon.running():
             start, memory = daemon.cpu_when_idle(), daemon.memory()
             costs, delays = [], []
             for number in range(RELOADS):
-                daemon.configure("TCP", servers, 86400.0, weight=2 + number)
+                daemon.configure("TCP", servers, 86400.0, weight=2 + number, differ=differ)
                 before = daemon.cpu()
                 delays.append(daemon.reload())
                 costs.append(daemon.cpu_when_idle() - before)
@@ -283,7 +291,7 @@ def measure_size(pair: Pair, servers: int) -> Iterator[Row]:
         (f"memory after {RELOADS} reloads", "MB", None),
     )
     for (name, unit, limit), theirs, ours in zip(names, *results, strict=True):
-        yield Row(f"{servers:,} servers: {name}", theirs, ours, unit, limit)
+        yield Row(f"{servers:,} servers{DIFFERENT * differ}: {name}", theirs, ours, unit, limit)
 
 
 def measure_growth(pair: Pair, servers: int, reloads: int) -> Iterator[Row]:
@@ -331,8 +339,11 @@ def main() -> int:
         parts: list[Callable[[], Iterator[Row]]] = [
             lambda: measure_checks(pair, "TCP", first, seconds, directory),
             lambda: measure_checks(pair, "HTTP", RATE, seconds, directory),
+            lambda: measure_checks(pair, "TCP", RATE, seconds, directory, differ=True),
+            lambda: measure_checks(pair, "HTTP", RATE, seconds, directory, differ=True),
             lambda: measure_config_test(pair),
             *[lambda servers=servers: measure_size(pair, servers) for servers in arguments.servers],
+            lambda: measure_size(pair, first, differ=True),
         ]
         if arguments.reloads:
             parts.append(lambda: measure_growth(pair, first, arguments.reloads))

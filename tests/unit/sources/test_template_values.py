@@ -153,3 +153,53 @@ def test_no_operation_escapes_the_limits(template, summary, tmp_path, monkeypatc
     monkeypatch.setattr(rendering, "MAX_SLOWDOWN", 120)
     (tmp_path / "t.j2").write_text(template)
     assert summary in rendering.render_limited(str(tmp_path / "t.j2"), None, "lb1").error.summary
+
+
+def first_check(vs):
+    return vs.real_servers[0].checks[0]
+
+
+# Each value that is not free text: a valid one, and where the reader has it.
+READ_BACK = {
+    "method": ("DR", lambda vs: vs.forwarding.name),
+    "vip": ("192.0.2.1", lambda vs: vs.endpoint.address),
+    "port": ("80", lambda vs: vs.endpoint.port),
+    "protocol": ("UDP", lambda vs: vs.protocol.name),
+    "scheduler": ("rr", lambda vs: vs.scheduler),
+    "persistence": ("6", lambda vs: vs.persistence_timeout),
+    "quorum": ("2", lambda vs: vs.quorum),
+    "sorry.address": ("10.0.0.9", lambda vs: vs.sorry_server.endpoint.address),
+    "sorry.port": ("81", lambda vs: vs.sorry_server.endpoint.port),
+    "check.interval": ("7", lambda vs: first_check(vs).delay_loop),
+    "check.timeout": ("2", lambda vs: first_check(vs).connect_timeout),
+    "check.retry": ("3", lambda vs: first_check(vs).retry),
+    "check.status": ("204", lambda vs: first_check(vs).urls[0].status[0][0]),
+    "server.address": ("10.0.0.1", lambda vs: vs.real_servers[0].endpoint.address),
+    "server.port": ("82", lambda vs: vs.real_servers[0].endpoint.port),
+    "server.weight": ("5", lambda vs: vs.real_servers[0].weight),
+}
+
+
+@pytest.mark.parametrize("key", READ_BACK)
+@settings(max_examples=5, deadline=None)
+@example("", "")
+@example("0", "")
+@example("", "1")
+@given(st.sampled_from(["", "", *PIECES]), TEXTS)
+def test_every_other_value_is_read_back_or_refused(key, before, after):
+    valid, read = READ_BACK[key]
+    text, server = before + valid + after, {"address": "10.0.0.1", "weight": 99}
+    blocks = {"sorry": {"address": "10.0.0.9"}, "check": {"kind": "http"}}
+    service = {"name": "web", "vip": "192.0.2.1", "port": 80, "servers": [server], **blocks}
+    block, _, name = key.rpartition(".")
+    {"": service, "server": server, **blocks}[block][name] = text
+    result = render(json.dumps({"method": "NAT", "services": [service]}), name="v.json")
+    if result.error is not None:
+        assert (f".{name}`" in result.error.summary, text == valid) == (True, False)
+        return
+    loaded = load("/lb.conf", Documents({"/lb.conf": result.text}), ReadOptions(), REGISTRY)
+    if loaded.exit_status:  # such as a scheduler that does not exist
+        assert text != valid
+        return
+    value = read(loaded.config.virtual_servers[0])
+    assert value == float(text) if isinstance(value, int | float) else str(value) == text
