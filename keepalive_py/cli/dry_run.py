@@ -58,7 +58,9 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         have = {} if config.global_defs.lvs_flush else await dataplane.read()
         services, _events = start(config, time.monotonic())
         marks = allocate(config, NO_MARKS, have) if dataplane.supports_fwmarks else NO_MARKS
-        want = desired(config, services, holds=dataplane.service_options, marks=marks)
+        want = desired(
+            config, services, holds=dataplane.service_options, marks=marks, dataplane=dataplane.name
+        )
         return diff(want, have, owned=frozenset()), await dataplane.unmet_requirements(want)
     finally:
         await dataplane.close()

@@ -212,6 +212,18 @@ class Membership:
     async def delete_overrides(self, keys: Iterable[Key], by: str) -> None:
         await _answered(self._overrides.delete(self._ledger, keys, by), LOCAL_HINT)
 
+    def drain_obstacle(self, drain: str) -> str:
+        """Return why the other nodes may still have connections to the server of a drain, or ""."""
+        if self._follower.error:
+            return "etcd does not tell about the other nodes"
+        nodes = self._nodes.by_name
+        busy = [
+            name
+            for name in sorted(nodes)
+            if name != self.node and drain not in nodes[name].get("drained", ())
+        ]
+        return f"not confirmed by {', '.join(busy)}" if busy else ""
+
     def check_departure(self, addresses: Iterable[HeldAddress]) -> None:
         """Raise ApiError if another node is out of service, as far as this node knows, or too few others
         can serve one of these addresses."""

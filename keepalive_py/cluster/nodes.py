@@ -41,6 +41,7 @@ class NodeDescription:
         self._addresses = addresses
         self._replication_address = replication_address
         self._configuration = configuration
+        self.completed_drains: Callable[[], list[str]] = list  # of servers that have no connections here
         self._pool = ("", "")  # digest of the configuration, and of its servers
 
     async def describe(self) -> Json:
@@ -67,6 +68,7 @@ class NodeDescription:
             "pool": await self._pool_digest(configuration["digest"]),
             "down_count": len(down),
             "down": sorted(down)[:MAX_DOWN],
+            "drained": self.completed_drains(),
         }
 
     def _addresses_in(self, state: AddressState) -> list[str]:
@@ -123,7 +125,8 @@ def progress_of(node: Json) -> Progress:
 
 
 def parse_node(_name: str, value: Json) -> Json:
-    names = [name for field in ("addresses", "standby", "down") for name in typed(value.get(field, []), list)]
+    lists = ("addresses", "standby", "down", "drained")
+    names = [name for field in lists for name in typed(value.get(field, []), list)]
     for text in (*names, value.get("pool", "")):
         typed(text, str)
     progress_of(value)

@@ -22,9 +22,12 @@ from keepalive_py.config.blocks.reconcile import DriftPolicy
 from keepalive_py.config.model import Config
 from keepalive_py.control.backend import Configurations
 from keepalive_py.daemon.auto_priority import AutoPriority
+from keepalive_py.daemon.balancer.bound_addresses import BoundAddresses
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.balancer.new_checks import run_new_checks
+from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
+from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
@@ -167,6 +170,8 @@ def create_components(
         )  # fmt: skip
     )
     node.on_change = lambda: cluster.on_events(())
+    cluster_drains = ClusterDrains(balancer)
+    description.completed_drains, cluster_drains.on_change = cluster_drains.completed, node.on_change
     return [
         node,
         settings,
@@ -184,6 +189,10 @@ def create_components(
         LocalAddresses(dataplane.name, state.path),
         balancer.event_checks,
         balancer.overrides,
+        balancer.flow_expiry,
+        cluster_drains,
+        BoundAddresses(lambda: balancer.services, dataplane.name, state.path),
+        IgnoredSettings(balancer.running, dataplane.service_options),
         cluster,  # after the overrides, which it changes
         ReloadTimeFile(request_reload),
         AutoPriority(),

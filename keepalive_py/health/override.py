@@ -2,7 +2,7 @@
 
 | action | effect |
 |---|---|
-| DRAIN | weight 0: no new connections, existing ones continue |
+| DRAIN | weight 0: no new connections, existing ones continue; UDP: removed after UDP_GRACE |
 | DISABLE | removed from the pool and from the kernel's table |
 | WEIGHT | that weight |
 
@@ -37,6 +37,8 @@ class Action(enum.Enum):
     WEIGHT = "weight"
 
 
+# A flow of UDP lasts as long as its client sends, so a drain ends it, once pending replies had this time.
+UDP_GRACE: Final = 2.0  # seconds
 MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot format
 
 
@@ -61,6 +63,10 @@ class Override:
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
+
+    @property
+    def ends_flows_at(self) -> float:
+        return self.created_at + UDP_GRACE
 
     def as_json(self) -> dict[str, Any]:
         return {**asdict(self), "action": self.action.value}
@@ -119,16 +125,31 @@ class Overrides:
                 return override
         return None
 
-    def weights(self, service: ServiceState) -> Weights:
-        """Return the weights of the servers whose weight an override changes."""
+    def weights(self, service: ServiceState, udp_at: float | None = None) -> Weights:
+        """Return the weights that overrides give to servers in the pool. A server that is down has one only
+        if it is to lose its clients. `udp_at` is the present time, for a service of UDP."""
         if not self.by_key:
             return NO_OVERRIDES
         weights: dict[Endpoint, int | None] = {}
+        ended: dict[Endpoint, None] = {}
         for server in service.servers:
             override = self.of(service.vs, server.rs.endpoint)
-            if override is not None and changes(service, server, override):
-                weights[server.rs.endpoint] = weight_of(override)
-        return weights
+            if override is None or (weight_of(override) and not changes(service, server, override)):
+                continue
+            weights[server.rs.endpoint] = weight_of(override)
+            if udp_at is not None and override.action is Action.DRAIN and udp_at >= override.ends_flows_at:
+                ended[server.rs.endpoint] = None
+        return weights | ended if ended and usable(service, weights) else weights
+
+    def drains(self, service: ServiceState) -> bool:
+        """Return whether a server of the service is drained."""
+        overrides = (self.of(service.vs, server.rs.endpoint) for server in service.servers)
+        return any(override is not None and override.action is Action.DRAIN for override in overrides)
+
+    def in_grace(self, at: float) -> list[Override]:
+        """Return the drains that have not ended their flows of UDP yet."""
+        overrides = self.by_key.values()
+        return [each for each in overrides if each.action is Action.DRAIN and at < each.ends_flows_at]
 
     def expired(self, at: float) -> list[Override]:
         return [override for override in self.by_key.values() if not override.is_active(at)]

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Callable
+from functools import partial
 
-from keepalive_py.checkers.operations import ProbeFailed
+from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.scripts import LaunchFailed
 from keepalive_py.notify.security import ScriptPolicy, follow_link
 from keepalive_py.probing import Credentials, Engine
-from keepalive_py.probing.children import Child, Launcher, Outcome
+from keepalive_py.probing.children import Launcher, Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.system import log
 
 NO_TIMEOUT = 10 * 365 * 86400.0  # seconds; notify scripts may run for any time
 
@@ -44,11 +47,50 @@ class NotifyLauncher:
         for launcher in (self.launcher, engine.launcher):
             launcher.follow_link = lambda script: follow_link(script, resolve.policy)
 
-    def launch(self, script: Script, ended: Callable[[], None]) -> Child:
-        def done(_outcome: Outcome) -> None:
-            ended()
-
+    def launch(self, script: Script, ended: Callable[[], None]) -> ScriptRun:
         try:
-            return self.launcher.launch(script, NO_TIMEOUT, done)
+            return ScriptRun(self.launcher, script, ended)
         except (ProbeFailed, LocalProbeError) as error:
             raise LaunchFailed(str(error)) from None
+
+
+class ScriptRun:
+    """Runs the commands of a script one after the other, also after a failure, as a shell does. Failures
+    are logged. Raises what `Launcher.launch` raises for the first one."""
+
+    def __init__(self, launcher: Launcher, script: Script, ended: Callable[[], None]) -> None:
+        self._launcher = launcher
+        self._ended = ended
+        self._waiting = list(script.then)
+        self._is_killed = False
+        self._start(script)
+
+    def _start(self, script: Script) -> None:
+        self._child = self._launcher.launch(script, NO_TIMEOUT, partial(self._on_exit, script))
+
+    def kill(self, number: signal.Signals) -> None:
+        self._is_killed = True
+        self._child.kill(number)
+
+    def _on_exit(self, script: Script, outcome: Outcome) -> None:
+        if not self._is_killed:
+            log_failure(script, outcome)
+        while self._waiting and not self._is_killed:
+            script = self._waiting.pop(0)
+            try:
+                return self._start(script)
+            except (ProbeFailed, LocalProbeError) as error:
+                log_failure(script, error)
+        return self._ended()
+
+
+def log_failure(script: Script, outcome: Outcome) -> None:
+    if not isinstance(outcome, Exit):
+        how = str(outcome)
+    elif outcome.signal is not None:
+        how = f"killed by signal {outcome.signal}"
+    elif outcome.status:
+        how = f"exit status {outcome.status}"
+    else:
+        return
+    log.warn_ratelimited(f"Script `{' '.join(script.argv)}` failed: {how}")

@@ -1,6 +1,6 @@
 """The queue of notify scripts.
 
-keepalived starts each script at once and ignores its result; several may run in any order. Here at most
+keepalived starts each script at once; several may run in any order. Here at most
 `MAX_RUNNING` run at a time, so that the failure of a thousand servers does not start a thousand processes.
 """
 

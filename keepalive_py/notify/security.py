@@ -138,7 +138,19 @@ def daemon_account() -> Account:
 
 
 def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
-    """Find the script and check whether it may run."""
+    """Find the script and check whether it may run. A list runs only if each of its commands may."""
+    if not script.then:
+        return vet_command(script, policy)
+    decisions = [vet_command(each, policy) for each in (script, *script.then)]
+    remarks = tuple(dict.fromkeys(text for each in decisions for text in each.remarks))
+    worst = max(decisions, key=lambda each: (each.script is None, each.status is ScriptStatus.INSECURE))
+    if worst.script is None:
+        return ScriptDecision(worst.status, None, remarks)
+    first, *then = (each.script for each in decisions if each.script is not None)
+    return ScriptDecision(worst.status, dataclasses.replace(first, then=tuple(then)), remarks)
+
+
+def vet_command(script: Script, policy: ScriptPolicy) -> ScriptDecision:
     try:
         runs_as = policy.account_of(script)
     except LookupError:
@@ -195,7 +207,7 @@ def decide(
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
     """Check the present target of a script's link like a new script. Return None if it must not run."""
-    return vet(dataclasses.replace(script, argv=(script.link, *script.argv[1:])), policy).script
+    return vet_command(dataclasses.replace(script, argv=(script.link, *script.argv[1:])), policy).script
 
 
 def named_files(arguments: Iterable[str]) -> Iterator[str]:

@@ -16,6 +16,11 @@ determines its settings. A destination is in the table if it is in the pool of a
 settings of the first that has it with a weight above 0, or else of the first that has it. The same
 holds for a sorry server that is also a real server.
 
+IPVS refuses a client whose hash leads to a server with weight 0. So while an override gives a server that
+weight, and with `lvs_move_flows`, `sh` and `mh` get their fallback flag. `dh` has none: `lblc` replaces it,
+which also keeps each destination address on one server. With `lvs_move_flows` a failed server of UDP leaves
+the table in spite of inhibit_on_failure, since its flows would never end.
+
 Left out, since the kernel or dataplane would refuse them at every comparison:
 - destinations of another family than the service, unless tunnelled (ip_vs since Linux 3.18);
 - local addresses of another family than the service;
@@ -29,7 +34,7 @@ from ipaddress import IPv4Address
 from types import MappingProxyType
 from typing import Final, NamedTuple, Protocol
 
-from keepalive_py.config.model import Config, Forwarding, GroupMember, VirtualServer
+from keepalive_py.config.model import Config, Forwarding, GroupMember, SchedulerFlag, VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Endpoint, Family, family_of
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
@@ -46,6 +51,8 @@ from keepalive_py.plan.table import (
 )
 
 MAGLEV: Final = "mh"  # scheduler
+# The dataplanes that never choose a server with weight 0.
+SKIP_UNUSABLE: Final = ("nftables", "dpvs")
 HOST_NETMASK: Final = MappingProxyType({Family.INET: 0xFFFFFFFF, Family.INET6: 128})
 OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
@@ -82,14 +89,18 @@ def desired(
     overrides: Overrides = NO_OVERRIDES,
     holds: Collection[str] = (),
     marks: FwmarkAllocation = NO_MARKS,
+    dataplane: str = "ipvs",
 ) -> Table:
     """Return the whole table, or the services of the virtual servers `only` (indexes from `sharing`, so
     that each service is complete). `pools` are parallel to `config.virtual_servers`. `holds`: the
-    `service_options` of the dataplane. `marks`: firewall marks of groups."""
+    `service_options` of the dataplane, `dataplane` its name. `marks`: firewall marks of groups."""
     table: Table = {}
+    moves_flows, rerouted = config.global_defs.lvs_move_flows, set[ServiceKey]()
     for index in range(len(pools)) if only is None else only:
         vs = config.virtual_servers[index]
-        destinations = list(_destinations(vs, pools[index], overrides.get(index, {})))
+        override = overrides.get(index, {})
+        inhibits = not (moves_flows and vs.is_udp_only(config.groups))
+        destinations = list(_destinations(vs, pools[index], override, inhibits))
         local = local_addresses(vs, config)
         options = _options(vs, holds)
         for slot in slots(vs, config, marks):
@@ -97,7 +108,20 @@ def desired(
             entry = _entry(table, service, local, marks.ranges.get(service.key, ()))
             for destination in destinations:
                 _merge(entry, _placed(destination, slot))
+            if moves_flows or 0 in override.values():
+                rerouted.add(service.key)
+    for key in () if dataplane in SKIP_UNUSABLE else rerouted:
+        table[key] = _with_fallback(table[key])
     return table
+
+
+def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
+    service = entry.service
+    if service.scheduler in ("sh", MAGLEV):
+        return replace(entry, service=replace(service, flags=service.flags | SchedulerFlag.SCHED1))
+    if service.scheduler == "dh" and not all(each.weight for each in entry.destinations.values()):
+        return replace(entry, service=replace(service, scheduler="lblc"))
+    return entry
 
 
 def sharing(config: Config, marks: FwmarkAllocation = NO_MARKS) -> tuple[tuple[int, ...], ...]:
@@ -164,10 +188,13 @@ def _netmask(vs: VirtualServer, family: Family) -> int:
 
 
 def _destinations(
-    vs: VirtualServer, pool: Pool, override: Mapping[Endpoint, int | None]
+    vs: VirtualServer, pool: Pool, override: Mapping[Endpoint, int | None], inhibits: bool
 ) -> Iterator[Destination]:
-    """Yield the real servers of the pool and the sorry server, with their configured ports."""
+    """Yield the real servers of the pool and the sorry server, with their configured ports. Without
+    `inhibits` leave out those that only inhibit_on_failure keeps."""
     for rs, weight in zip(vs.real_servers, pool.weights(), strict=True):
+        if not inhibits and weight == 0 and rs.inhibit_on_failure and rs.weight:
+            continue
         if weight is not None and override:
             weight = override.get(rs.endpoint, weight)
         if weight is not None:
@@ -181,7 +208,7 @@ def _destinations(
                 hash_weight=0 if weight or vs.scheduler != MAGLEV else rs.weight,
             )
     sorry, weight = vs.sorry_server, pool.sorry_weight()
-    if sorry is not None and weight is not None:
+    if sorry is not None and weight is not None and (weight or inhibits):
         yield Destination(sorry.endpoint, sorry.forwarding, weight, tunnel=sorry.tunnel)
 
 

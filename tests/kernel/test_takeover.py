@@ -171,3 +171,26 @@ def test_there_and_back_under_load(topology: Topology, nodes: tuple[Daemon, Daem
     assert client.errors() == []
     assert interruption.longest < MAX_INTERRUPTION
     assert "(one) Entering MASTER STATE" not in other.lines()
+
+
+def test_the_table_stays_until_the_first_checks(topology, nodes, tmp_path):
+    node, _ = nodes
+    check = "TCP_CHECK {\nconnect_port 80\nwarmup ${WARMUP}\nretry 0\n}"
+    servers = "".join(f"real_server 10.2.0.{number} 80 {{\n{check}\n}}\n" for number in (11, 12))
+    text = "".join(
+        f"virtual_server {ADDRESS} {port} {{\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n{line}\n{servers}}}\n"
+        for port, line in enumerate(("alpha", "", "alpha\ninhibit_on_failure", "inhibit_on_failure"), 80)
+    )
+    topology.servers[4][1].be("refuse")
+    node.config.write_text(f"$WARMUP=0\n{text}")
+    node.start_and_wait()
+
+    def serving():
+        lines = topology.node.proc_net("ip_vs").splitlines()
+        return [line.split()[1] for line in lines if "Masq" in line and line.split()[3] != "0"]
+
+    eventually(lambda: serving() == ["0A02000B:0050"] * 4, within=LONG, what="the first checks")
+    before = table.read(topology.node)
+    node.config.write_text(f"$WARMUP=1000000\n{text}")
+    take_over(topology, "--", f"--control={tmp_path}/control.sock")
+    assert table.read(topology.node) == before

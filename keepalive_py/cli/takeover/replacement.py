@@ -28,6 +28,7 @@ from keepalive_py.cli.takeover.programs import (
 )
 from keepalive_py.cli.takeover.vrrp_bridge import VrrpBridge
 from keepalive_py.config.model import Config
+from keepalive_py.daemon.balancer.takeover import announced_takeover
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.loading import load
@@ -42,6 +43,7 @@ DROP_IN: Final = "[Service]\nRestart=no\nSuccessExitStatus=SIGKILL\n"
 # Exit statuses of `keepalived -t`: no errors, or only scripts without script security. With 5 it would start
 # too, but ignore the keywords that it does not know.
 KEEPALIVED_USABLE: Final = (0, 6)
+IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")  # codes of diagnostics
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
 
 
@@ -63,7 +65,13 @@ def replace(old: Running, new: Program, extra: Sequence[str]) -> None:
     if bridge.masters:
         step(f"Learning the advertisements of {', '.join(bridge.masters.values())}")
         bridge.learn()
-    with uninterrupted(), restart_prevented(old), bridge, contextlib.ExitStack() as undo:
+    with (
+        announced_takeover(),
+        uninterrupted(),
+        restart_prevented(old),
+        bridge,
+        contextlib.ExitStack() as undo,
+    ):
         step(f"Stopping {old.program.name} (pid {old.pid}), which keeps services and addresses")
         undo.callback(old.resume)
         undo.callback(step, f"Undoing: {old.program.name} continues")
@@ -92,7 +100,12 @@ def check_config(new: Program, arguments: Sequence[str], options: Options) -> Co
     if loaded.config is None or loaded.lacks_a_file:
         print_diagnostics(loaded.diagnostics, sys.stderr)
         raise KeepaliveError("the configuration cannot be used")
+    for line in dict.fromkeys(each.summary for each in loaded.diagnostics if each.code in IGNORED_LINES):
+        step(f"Warning: {line}")
     if new is KEEPALIVED_PROGRAM:
+        servers = (rs for vs in loaded.config.virtual_servers for rs in vs.real_servers)
+        if any(check.alpha for rs in servers for check in rs.checks):
+            step("Warning: keepalived takes servers with `alpha` out until their first check has passed")
         if loaded.config.global_defs.lvs_flush:
             raise KeepaliveError(
                 "`lvs_flush` would empty the table at the start of keepalived: remove it first"

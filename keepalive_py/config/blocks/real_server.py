@@ -133,14 +133,14 @@ class RealServer:
     )
     notify_up: Script | None = keyword(
         "notify_up",
-        ScriptLine(),
+        ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
         doc="Script to run when it becomes healthy.",
     )
     notify_down: Script | None = keyword(
         "notify_down",
-        ScriptLine(),
+        ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
         doc="Script to run when it fails.",

@@ -7,13 +7,13 @@ file.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.check import INTERVAL
 from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS, MAX_WEIGHT, RealServer, ServerHead
-from keepalive_py.config.blocks.virtual_server_group import FAMILIES
+from keepalive_py.config.blocks.virtual_server_group import FAMILIES, VirtualServerGroup
 from keepalive_py.config.keywords import fullnat, guards
 from keepalive_py.config.keywords.forwarding import Forwarding, Method, MethodKind, Tunnel, split_method
 from keepalive_py.config.keywords.service_flags import (
@@ -324,14 +324,14 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
     )
     quorum_up: Script | None = keyword(
         "quorum_up",
-        ScriptLine(),
+        ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
         doc="Script to run when quorum is gained.",
     )
     quorum_down: Script | None = keyword(
         "quorum_down",
-        ScriptLine(),
+        ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
         doc="Script to run when quorum is lost.",
@@ -363,6 +363,11 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
         doc="A real server.",
     )
     where: Span | None = field(default=None, compare=False)
+
+    def is_udp_only(self, groups: Mapping[str, VirtualServerGroup]) -> bool:
+        """Tell whether all its traffic is UDP. A fwmark can stand for any protocol."""
+        has_fwmark = self.fwmark is not None or (self.group is not None and groups[self.group].has_fwmark)
+        return self.protocol is Protocol.UDP and not has_fwmark
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         for name, bit in PLAIN_FLAGS.items():

@@ -54,6 +54,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     values.setdefault("smtp_alert", context.service_defaults.get("smtp_alert", False))
     values.setdefault("family", _family_of_servers(servers))
     values["real_servers"] = _build_servers(draft, servers, group, context, copies)
+    _check_group_families(draft, group)
     _resolve_quorum(draft)
     values["sorry_server"] = _build_sorry_server(draft)
     local = resolve_local_addresses(draft, context.local_groups)
@@ -92,6 +93,18 @@ def _build_servers(
         if isinstance(repeated, RepeatedServer) and draft.diagnostics.count == problems:
             copies.add(repeated.template, server)
     return list(servers.values())
+
+
+def _check_group_families(draft: Draft, group: VirtualServerGroup | None) -> None:
+    """Warn of addresses of a group that no server can serve. Only a tunnel leads to the other family."""
+    servers = draft.values["real_servers"]
+    if group is None or any(server.forwarding is Forwarding.TUN for server in servers):
+        return
+    served = {server.endpoint.family for server in servers}
+    for family in {member.addresses.family for member in group.members if member.addresses} - served:
+        kind = "IPv6" if family is Family.INET6 else "IPv4"
+        summary = f"the {kind} addresses of group {group.name} have no real server of their family"
+        draft.warn("group-family", summary, f"NAT64 is not implemented: give them {kind} servers, or use TUN")
 
 
 def _drop_duplicates(

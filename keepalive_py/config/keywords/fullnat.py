@@ -18,11 +18,17 @@ from keepalive_py.config.keywords.service_flags import SchedulerFlag
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Word
+from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Interface, Word
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address, Family, family_of
 
-__all__ = ["FullnatKeywords", "ProxyProtocolKind", "check_sources", "resolve_local_addresses"]
+__all__ = [
+    "LIMITED_KEYWORDS",
+    "FullnatKeywords",
+    "ProxyProtocolKind",
+    "check_sources",
+    "resolve_local_addresses",
+]
 
 DPVS: Final = "works with DPVS only"
 LIMITED_KEYWORDS: Final[Mapping[str, tuple[str, str]]] = {  # field: keyword, where it works
@@ -44,6 +50,8 @@ class ProxyProtocolKind(Kind):
 
     def parse(self, line: LogicalLine) -> str:
         version, option = line.text(1), line.text(2)
+        if version in ("disable", "v1-insecure", "v2-insecure"):  # as DPVS writes them
+            return "" if version == "disable" else version
         if version not in ("v1", "v2"):
             raise BadValue(f"`{version}` is not a version of the PROXY protocol", expected="v1 or v2")
         if option is None:
@@ -75,6 +83,13 @@ class FullnatKeywords:
         default=False,
         since="ours",
         doc="Send checks of FNAT servers from a local address, unless they have bindto.",
+    )
+    vip_device: str | None = keyword(
+        "vip_bind_dev",
+        Interface(),
+        default=None,
+        since="ours",
+        doc="Interface that has the virtual addresses while the service has its quorum.",
     )
     syn_proxy: bool = keyword(
         "syn_proxy",

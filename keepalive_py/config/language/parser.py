@@ -81,7 +81,7 @@ class Parser:
             elif isinstance(keyword.kind, Lines):
                 self._value_block(line, keyword, keyword.kind, draft)
             elif isinstance(keyword.kind, Ignored):
-                self.remarks.keyword(line, keyword, draft)
+                self.remarks.not_implemented(line, keyword, draft)
                 if (following := lines.peek()) is not None and following.keyword == "{":
                     lines.skip_block(draft)
             else:

@@ -110,6 +110,10 @@ class ParserDiagnostics:
             summary = f"keepalived does not know `{keyword.name}`"
             self.note(line, "own-keyword", summary, "in keepalive_py.conf it would not disturb keepalived")
 
+    def not_implemented(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
+        summary = f"`{keyword.name}` is not implemented"
+        self.add(line, "not-implemented", summary, None, keyword.no_effect_reason, context=draft)
+
     def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str) -> None:
         note = "this one replaces it" if keyword.on_duplicate is OnDuplicate.WARNS else "the first one counts"
         exit_class = None if keyword.on_duplicate is OnDuplicate.KEEPS else ExitClass.GENERAL

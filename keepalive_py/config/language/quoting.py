@@ -10,10 +10,13 @@ import re
 
 from keepalive_py.config.schema.declarations import BadValue
 
-__all__ = ["argv", "regex_words", "shell_words"]
+__all__ = ["argv", "regex_words", "shell_syntax", "shell_words", "split_list"]
 
 _BLANKS = " \t\r\n\v\f"
 _ESCAPE = re.compile(r"\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|c(.)|(.))", re.DOTALL)
+_QUOTED = re.compile(r"""\\.|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""", re.DOTALL)
+# Not `&` or `|` inside of a word, which may be part of a URL or a pattern.
+_OPERATOR = re.compile(r"&&|\|\||(?<!\S)(?:\||\d?>>?|&>|<)|[&;](?!\S)|\$\(|`")
 _NAMED = {
     "a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v",
 }  # fmt: skip
@@ -37,6 +40,27 @@ def argv(command: str) -> tuple[str, ...]:
     if any("\0" in word for word in words):
         raise BadValue("an argument cannot hold a NUL byte")
     return tuple(words)
+
+
+def _unquoted(command: str) -> str:
+    """Return `command` with a letter for each character that is quoted or escaped."""
+    return _QUOTED.sub(lambda match: "x" * len(match[0]), command)
+
+
+def split_list(command: str) -> list[str]:
+    """Return the commands of `a; b;`. A `;` that has no blank behind it and is not the last character makes
+    no list: it is part of an argument, as in keepalived."""
+    plain = _unquoted(command)
+    if not re.search(r";(?!\S)", plain):
+        return [command]
+    parts = (command[slice(*match.span())].strip(_BLANKS) for match in re.finditer("[^;]+", plain))
+    return list(filter(None, parts))
+
+
+def shell_syntax(command: str) -> str:
+    """Return the first operator that only a shell would understand, or ""."""
+    match = None if command.lstrip().startswith("<") else _OPERATOR.search(_unquoted(command))
+    return match[0] if match else ""
 
 
 def regex_words(raw: str) -> list[str]:

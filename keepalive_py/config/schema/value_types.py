@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from keepalive_py.config.language.diagnostics import ExitClass, Span
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.language.quoting import argv, regex_words, shell_words
+from keepalive_py.config.language.quoting import argv, regex_words, shell_syntax, shell_words, split_list
 from keepalive_py.config.schema.declarations import UNSET, BadValue, Kind, MissingValue
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, parse_address
@@ -56,7 +56,8 @@ Report = Callable[[str, str], None]  # code and summary of an error
 @dataclass(frozen=True, slots=True)
 class Script:
     """A configured command. `argv` is executed, `command` is the text as written, for logs. `user` and
-    `group` None: the default user of scripts. `link` is the configured path if `argv` has its target."""
+    `group` None: the default user of scripts. `link` is the configured path if `argv` has its target.
+    `then` are the further commands of a list."""
 
     argv: tuple[str, ...]
     command: str
@@ -64,6 +65,7 @@ class Script:
     group: str | None = None
     where: Span | None = field(default=None, compare=False)
     link: str = field(default="", compare=False)
+    then: tuple[Script, ...] = ()
 
 
 def only_word(line: LogicalLine, expected: str) -> str:
@@ -506,11 +508,16 @@ def _digit(value: int, mask: int) -> str:
     return f"{value:x}" if mask else "X"
 
 
+_SHELL_WORD = re.compile(r"if|for|while|case|cd|export|source|exit|[A-Za-z_]\w*=.*")
+
+
 @dataclass(frozen=True, slots=True)
 class ScriptLine(Kind):
-    """A command in shell-like quoting, then [USER [GROUP]] unless `account` is False."""
+    """A command in shell-like quoting, then [USER [GROUP]] unless `account` is False. With `lists` it may be
+    several commands, separated by `;`, as for the keepalived of Alibaba, which uses a shell."""
 
     account: bool = True
+    lists: bool = False
 
     @property
     def name(self) -> str:  # type: ignore[override]
@@ -521,15 +528,38 @@ class ScriptLine(Kind):
         if len(words) < 2:
             raise MissingValue(line.keyword, "a command")
         command = words[1]
-        arguments = argv(command)
-        if not arguments:
+        parts = split_list(command) if self.lists else [command]
+        if not parts or not argv(parts[0]):
             raise BadValue("the command is empty", code="empty-command", exit_class=None)
         account = (words[2:4] if self.account else []) + ["", ""]
-        return Script(arguments, command, account[0] or None, account[1] or None, line.span)
+        user, group = account[0] or None, account[1] or None
+        then = tuple(Script(argv(part), part, user, group, line.span) for part in parts[1:])
+        script = Script(argv(parts[0]), command, user, group, line.span, then=then)
+        if syntax := next(filter(None, map(shell_syntax, parts)), "") or _shell_word(script):
+            raise BadValue(
+                f"`{syntax}` needs a shell, and this command runs without one",
+                code="shell-syntax",
+                exit_class=None,
+                used=script,
+                notes=(_with_shell(line.keyword, command),),
+            )
+        return script
 
     def write(self, value: Script) -> str:
         words = [value.command, value.user, value.group] if self.account else [value.command]
         return " ".join(shell_quoted(word) for word in words if word is not None)
+
+
+def _shell_word(script: Script) -> str:
+    """Return the first program that is a word of the shell, or an assignment."""
+    programs = (each.argv[0] for each in (script, *script.then))
+    return next((word for word in programs if _SHELL_WORD.fullmatch(word)), "")
+
+
+def _with_shell(keyword: str, command: str) -> str:
+    if re.search(r"""['"\\]""", command):
+        return "put the command into a script file, and name that here"
+    return f"write: {keyword} \"/bin/sh -c '{command.strip()}'\""
 
 
 def shell_quoted(text: str) -> str:

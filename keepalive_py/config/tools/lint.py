@@ -14,7 +14,7 @@ from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.virtual_server_group import LocalSpan
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
-from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.net import Protocol
 
@@ -26,6 +26,7 @@ Rule = Callable[[Config, VirtualServer], Iterator[Diagnostic]]
 # Schedulers of ip_vs that look at weights beyond zero or not (ipvsadm(8)).
 WEIGHING: Final = frozenset({"wrr", "wlc", "sed", "nq", "lblc", "lblcr", "fo", "ovf", "mh", "twos", "sh"})
 MAX_STEPS: Final = 10  # of a slow start
+ARP_TIMEOUT: Final = 3.0  # s until a router reports that a host does not answer
 SHORTEST_INTERVAL: Final = 0.2  # s
 
 
@@ -125,6 +126,37 @@ def _udp_unchecked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
                 rs.where,
                 "UDP_CHECK with `require_reply`, DNS_CHECK or MISC_CHECK ask the service itself",
             )
+
+
+def _silence_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+    for rs, check in _checks(vs):
+        takes_silence = getattr(check, "require_reply", ()) is None
+        if takes_silence and isinstance(check, NetworkCheckConfig) and check.connect_timeout <= ARP_TIMEOUT:
+            yield _doubt(
+                "udp-timeout-short",
+                f"{check.KIND} of {rs.endpoint} passes after {check.connect_timeout:g} s of silence",
+                check.where or rs.where,
+                f"a router reports a dead host after {ARP_TIMEOUT:g} s: wait longer, or `require_reply`",
+            )
+
+
+def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+    checked = [rs for rs in vs.real_servers if rs.checks]
+    if config.global_defs.lvs_move_flows or not checked:
+        return
+    inhibits, flags = any(rs.inhibit_on_failure for rs in checked), vs.scheduler_flags
+    lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
+    if vs.is_udp_only(config.groups) and SchedulerFlag.ONE_PACKET not in flags:
+        summary = "flows of UDP stay with a server that has failed"
+    elif inhibits and vs.persistence_timeout:
+        summary = "with inhibit_on_failure, persistent clients return to a server that has failed"
+    elif inhibits and (lacks_fallback or vs.scheduler == "dh"):
+        summary = f"with inhibit_on_failure, {vs.scheduler} refuses the clients of a server that has failed"
+    else:
+        return
+    yield _doubt(
+        "clients-stay", summary, vs.where, "`lvs_move_flows` in global_defs moves them to other servers"
+    )
 
 
 def _sorry_is_real(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
@@ -263,6 +295,8 @@ RULES: Final[tuple[Rule, ...]] = (
     _hectic,
     _uneven_intervals,
     _udp_unchecked,
+    _silence_too_short,
+    _clients_stay,
     _fullnat_alone,
     _unbound_sources,
     _sorry_is_real,

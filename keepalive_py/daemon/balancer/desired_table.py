@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 
 from keepalive_py.config.model import Config
+from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.health.override import Override
+from keepalive_py.health.override import Override, Weights
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.plan.desired import desired, sharing
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, FwmarkSettings, allocate
@@ -23,11 +24,14 @@ __all__ = ["DesiredTable"]
 class DesiredTable:
     """Computes the table in batches, as health and overrides are at that moment."""
 
-    def __init__(self, running: RunningConfig, dataplane: Dataplane, overrides: OverrideStore) -> None:
+    def __init__(
+        self, running: RunningConfig, dataplane: Dataplane, overrides: OverrideStore, expiry: FlowExpiry
+    ) -> None:
         self.fwmarks: FwmarkAllocation = NO_MARKS  # of groups that are matched by firewall mark
         self._running = running
         self._dataplane = dataplane
         self._overrides = overrides
+        self._expiry = expiry
         self._services: Sequence[ServiceState] = ()
         # By index: the virtual servers of the same IPVS services.
         self._sharing: tuple[tuple[int, ...], ...] = ()
@@ -67,7 +71,7 @@ class DesiredTable:
             yield self._compute(batch)
 
     def _compute(self, indexes: list[int]) -> Table:
-        weights = {index: self._overrides.weights(self._services[index]) for index in indexes}
+        weights = {index: self._weights(self._services[index]) for index in indexes}
         return desired(
             self._running.config,
             self._services,
@@ -75,7 +79,14 @@ class DesiredTable:
             holds=self._dataplane.service_options,
             overrides={index: changed for index, changed in weights.items() if changed},
             marks=self.fwmarks,
+            dataplane=self._dataplane.name,
         )
+
+    def _weights(self, service: ServiceState) -> Weights:
+        """Return the weights of the overrides. The kernel has to be ready before the table gets them."""
+        weights = self._overrides.weights(service, is_udp=service.vs.is_udp_only(self._running.config.groups))
+        self._expiry.before_change(service, weights)
+        return weights
 
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:
         """Yield the indexes of the virtual servers that have a server of these overrides."""

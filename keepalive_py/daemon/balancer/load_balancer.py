@@ -19,6 +19,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.balancer.desired_table import DesiredTable
 from keepalive_py.daemon.balancer.event_checks import EventChecks
+from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.guard_clock import GuardClock
 from keepalive_py.daemon.balancer.health_store import HealthStore
 from keepalive_py.daemon.balancer.reload_changes import (
@@ -29,6 +30,7 @@ from keepalive_py.daemon.balancer.reload_changes import (
 )
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.daemon.balancer.table_task import TableTask
+from keepalive_py.daemon.balancer.takeover import is_takeover, recall_from
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
@@ -84,7 +86,8 @@ class LoadBalancer:
         self.probes = create_probes(engine, self.on_check_result)
         self.event_checks = EventChecks(self.on_event_result)
         self.overrides = OverrideStore(state, self.event_log, self.on_override)
-        self.desired = DesiredTable(running, dataplane, self.overrides)
+        self.flow_expiry = FlowExpiry(self, dataplane.name, state)
+        self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry)
         self.writer = TableWriter(
             dataplane, self.desired.batches, on_synced, log.warning, reconcile_interval, self.on_drift
         )
@@ -99,13 +102,16 @@ class LoadBalancer:
     async def start(self) -> None:
         """Start the checks. Returns when the table is as desired, or the dataplane refused it."""
         config, saved = self.running.config, self.health_store.load()
+        table = self.writer.mirror.present
+        fwmarks = await self.desired.allocate_fwmarks(config, table)
+        recall = recall_from(table, config, fwmarks) if table and is_takeover() else saved.restore
         services, events = lifecycle.start(
-            config, self.engine.clock(), self.present, self.event_checks.files.known, saved.restore
+            config, self.engine.clock(), self.present, self.event_checks.files.known, recall
         )
         self.probes.remembered = saved.due
         if saved.servers:
             log.info(f"Health of {saved.servers} real servers restored, {saved.down} are down")
-        self.activate(services, await self.desired.allocate_fwmarks(config, self.writer.mirror.present))
+        self.activate(services, fwmarks)
         self.handle_events(events)
         self.guards.watch(services)
         await self.event_checks.follow(self.probes.configure(services), config)

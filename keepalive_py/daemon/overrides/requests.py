@@ -12,8 +12,11 @@ from typing import Any, Final
 from keepalive_py.cluster.membership import Membership
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.overrides.cluster_drains import drain_name
+from keepalive_py.daemon.overrides.remaining import Remaining, count_remaining
 from keepalive_py.daemon.status.selection import Selector, is_server, is_service, parse_name
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Key, Override, Overrides, usable
 from keepalive_py.health.service_state import ServiceState
@@ -105,12 +108,46 @@ class OverrideRequests:
         if counts:
             await self._count(context, overrides, counts)
         names = ("servers", *COUNTED)
-        return [
-            {**override.as_json(), **{name: counts[key][name] for name in names}}
+        selected = [
+            override
             for key, override in overrides.by_key.items()
+            if key in counts
             if not selector.server or _is_same(selector.server, override.server)
             if not selector.service or override.service in ("", selector.service)
         ]
+        return [
+            {
+                **override.as_json(),
+                **{name: counts[override.key][name] for name in names},
+                "remaining": remaining.connections,
+                "obstacle": remaining.obstacle,
+            }
+            for override, remaining in zip(selected, await self._remaining(selected, context), strict=True)
+        ]
+
+    async def _remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
+        """Count what `drain --wait` waits for. The counters of the context may be older than a drain, so new
+        ones have to confirm that it is complete."""
+        if not overrides:
+            return []
+        results = await count_remaining(self._balancer, overrides, context.counters)
+        pairs = zip(overrides, results, strict=True)
+        if not any(override.action is Action.DRAIN and result.connections == 0 for override, result in pairs):
+            return results
+        try:
+            counters = await self._balancer.writer.dataplane.counters()
+        except (KeepaliveError, OSError) as error:
+            return [Remaining(None, f"cannot read the counters: {error}")] * len(overrides)
+        results = await count_remaining(self._balancer, overrides, counters)
+        return [self._in_cluster(*pair) for pair in zip(overrides, results, strict=True)]
+
+    def _in_cluster(self, override: Override, own: Remaining) -> Remaining:
+        """Return the result of this node, unless that is 0 and other nodes have not confirmed the drain."""
+        is_shared = override.cluster and override.action is Action.DRAIN
+        if own.connections != 0 or not is_shared or self._membership is None:
+            return own
+        obstacle = self._membership.drain_obstacle(drain_name(override))
+        return Remaining(None, f"none on this node, {obstacle}") if obstacle else own
 
     async def _count(
         self, context: SnapshotContext, overrides: Overrides, counts: dict[Key, Counter[str]]

@@ -56,6 +56,7 @@ class OverrideStore(Component):
         self._on_change = on_change
         self._clock = clock
         self._loaded = False
+        self._in_grace: list[Override] = []
         self._write_lock = asyncio.Lock()
         self._writes: set[asyncio.Task[bool]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
@@ -84,9 +85,9 @@ class OverrideStore(Component):
 
     # ------------------------------------------------------------ table
 
-    def weights(self, service: ServiceState) -> Weights:
+    def weights(self, service: ServiceState, *, is_udp: bool = False) -> Weights:
         """Return the weights of those real servers that have an override."""
-        weights = self.overrides.weights(service)
+        weights = self.overrides.weights(service, self._clock() if is_udp else None)
         if weights or self.emptied:
             self._report_empty_pool(service, weights)
         return weights
@@ -141,7 +142,12 @@ class OverrideStore(Component):
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
             self._expiry_timer = None
-        end = self.overrides.next_end()
+        now = self._clock()
+        if moved := [override for override in self._in_grace if override.ends_flows_at <= now]:
+            self._on_change(moved)
+        self._in_grace = self.overrides.in_grace(now)
+        times = [override.ends_flows_at for override in self._in_grace]
+        end = min(filter(None, (self.overrides.next_end(), *times)), default=None)
         if end is not None:
             delay = min(max(end - self._clock() + TIMER_SLACK, TIMER_SLACK), MAX_TIMER)
             self._expiry_timer = asyncio.get_running_loop().call_later(delay, self._expire)

@@ -1,5 +1,6 @@
 # Direct routing: real servers hold the VIP on their loopback and answer the client themselves.
 method: DR
+move_flows: true  # otherwise flows of UDP stay with a server that has failed
 services:
   - name: web
     vip: 203.0.113.10

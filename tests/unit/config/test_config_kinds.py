@@ -202,7 +202,12 @@ def test_what_is_written_is_read_again(kind_class):
     @given(values(kind))
     def law(value):
         text = kind.write(value)
-        again = kind.parse(_line_of(text, kind))
+        try:
+            again = kind.parse(_line_of(text, kind))
+        except BadValue as bad:
+            if bad.code != "shell-syntax":  # a warning, with which the value counts
+                raise
+            again = bad.used
         assert kind.write(again) == text
 
     law()

@@ -42,6 +42,10 @@ def test_a_sound_configuration_has_no_doubts():
         ("hectic-check", {"server": "TCP_CHECK { connect_timeout 0.01\n delay_loop 0.02 }"}),
         ("same-check-twice", {"server": f"{SOUND} TCP_CHECK {{ connect_timeout 3\n delay_loop 20 }}"}),
         ("udp-checked-by-tcp", {"protocol": "UDP"}),
+        ("clients-stay", {"protocol": "UDP", "server": "DNS_CHECK { }"}),
+        ("clients-stay", {"more": "inhibit_on_failure\n persistence_timeout 60"}),
+        ("clients-stay", {"more": "inhibit_on_failure\n lb_algo mh"}),
+        ("udp-timeout-short", {"server": "UDP_CHECK { connect_timeout 2 }"}),
         ("fullnat-without-addresses", {"kind": "FNAT"}),
         (
             "addresses-without-fullnat",
@@ -89,3 +93,9 @@ def test_every_doubt_is_explained():
     docs = (root / "docs/config.md").read_text()
     assert len(codes) > 15
     assert [code for code in codes if f"`{code}`" not in docs] == []
+
+
+def test_each_remedy_for_clients_that_stay_ends_the_doubt():
+    udp = {"protocol": "UDP", "server": "DNS_CHECK { }"}
+    assert found(**udp, before="global_defs {\nlvs_move_flows\n}\n") == found("ops", **udp) == []
+    assert found("inhibit_on_failure\n lb_algo mh\n mh-fallback") == []

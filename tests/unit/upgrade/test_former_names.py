@@ -117,7 +117,7 @@ def test_keywords_of_forks_are_noted_and_hide_nothing(file, capsys):
     assert ctl.main(["config", "export", str(file)]) == 0
     printed = capsys.readouterr()
     assert len(json.loads(printed.out)["virtual_server"][0]["real_server"]) == 2
-    assert printed.err.count("has no effect here") == 4
+    assert printed.err.count("` is not implemented") == 3
     assert "error" not in printed.err
 
 

@@ -7,7 +7,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
@@ -149,7 +149,7 @@ def create(action: str) -> Run:
         else:
             print("\n".join(result_lines(reply)))
         timeout = getattr(args, "wait", 0.0)
-        return wait_drained(client, args, timeout) if timeout else 0
+        return wait_drained(client, args, timeout, reply.get("overrides", ())) if timeout else 0
 
     return asking(run)
 
@@ -184,15 +184,18 @@ def result_lines(reply: Row) -> Iterator[str]:
         yield "not applied to IPVS yet, see the log of the daemon"
 
 
-def wait_drained(client: Client, args: argparse.Namespace, timeout: float) -> int:
-    """Print what remains whenever it changes. Return 0 when nothing does, 1 after the timeout."""
+def wait_drained(
+    client: Client, args: argparse.Namespace, timeout: float, created: Sequence[Row] = ()
+) -> int:
+    """Print what remains whenever it changes. Return 0 when nothing does, 1 after the timeout. `created`
+    are the drains of servers."""
     deadline, printed = time.monotonic() + timeout, ""
     while True:
-        count, text = remaining(client, args)
+        count, text = remaining_connections(client, created) if args.server else remaining(client, args)
         if text != printed and not args.json:
             print(text, flush=True)
         printed = text
-        if not count:
+        if count == 0:
             return 0
         if time.monotonic() >= deadline:
             print(f"keepalive-ctl: timeout after {timeout:g} s: {text}", file=sys.stderr)
@@ -200,12 +203,25 @@ def wait_drained(client: Client, args: argparse.Namespace, timeout: float) -> in
         time.sleep(POLL_INTERVAL)
 
 
+def remaining_connections(client: Client, created: Sequence[Row]) -> tuple[int | None, str]:
+    """Count the connections of the drained servers; None if that is not known. Raises KeepaliveError if a
+    drain has ended."""
+    present = {(row["service"], row["server"]): row for row in client.get("/v1/overrides")["overrides"]}
+    count = 0
+    for drain in created:
+        row = present.get((drain["service"], drain["server"]))
+        if row is None or row["action"] != "drain":
+            raise KeepaliveError(f"{override_target(drain)} is no longer drained")
+        own = row.get("remaining", row["active_connections"])  # an older daemon has only the latter
+        if own is None:
+            return None, f"connections left: unknown ({row['obstacle']})"
+        count += own
+    where = " on this node" if any(drain.get("cluster") for drain in created) else ""
+    return count, f"{pluralize(count, 'connection')} left{where}" if count else "no connections left"
+
+
 def remaining(client: Client, args: argparse.Namespace) -> tuple[int, str]:
-    """Count the connections to the server, or the addresses that are still announced."""
-    if args.server:
-        overrides = client.get("/v1/overrides", server=args.server)["overrides"]
-        count = sum(override["active_connections"] for override in overrides)
-        return count, f"{pluralize(count, 'connection')} left" if count else "no connections left"
+    """Count the addresses that are still announced."""
     announced = [
         vip
         for override in client.get("/v1/overrides")["addresses"]
@@ -265,7 +281,12 @@ COMMANDS = (
         target_arguments,
         asking(delete),
     ),
-    Command("disable", "remove a real server from its pools at once", disable_arguments, create("disable")),
+    Command(
+        "disable",
+        "remove a real server from its pools, and end its connections",
+        disable_arguments,
+        create("disable"),
+    ),
     Command(
         "enable",
         "remove the override of a real server, as `undrain SERVER` does",

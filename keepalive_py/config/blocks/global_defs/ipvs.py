@@ -16,7 +16,7 @@ from keepalive_py.config.schema.global_value_types import (
     SyncDaemonLine,
     TimeoutsLine,
 )
-from keepalive_py.config.schema.value_types import UINT32, Flag, Integer
+from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Switch
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["IpvsSettings"]
@@ -53,6 +53,13 @@ class IpvsSettings:
     )
 
     lvs_timeouts: LvsTimeouts | None = None
+    lvs_move_flows: bool = keyword(
+        "lvs_move_flows",
+        Switch(),
+        default=False,
+        since="ours",
+        doc="Move the clients of failed and removed servers to others: flows, persistence and hashes.",
+    )
     lvs_flush: bool = keyword("lvs_flush", Flag(), default=False, doc="Clear the IPVS table at start.")
     lvs_flush_on_stop: LvsFlushOnStop = keyword(
         "lvs_flush_on_stop",

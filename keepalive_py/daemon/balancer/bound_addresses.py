@@ -1,0 +1,164 @@
+"""`vip_bind_dev`: a virtual address is on that interface while one of its virtual servers has its quorum.
+
+A routing daemon announces it from there. As in the forks of keepalived that have the keyword, an address that
+another program added is removed too: after a takeover it is the one of that keepalived.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.events import Event, QuorumGained, QuorumLost
+from keepalive_py.health.service_state import ServiceState
+from keepalive_py.kernel.address_ownership import Ownership
+from keepalive_py.kernel.address_placement import AddressPlacement
+from keepalive_py.kernel.codecs.rtnetlink import Mark
+from keepalive_py.kernel.links import InterfaceAddress, Listener, Rtnetlink
+from keepalive_py.net import Address
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["BoundAddresses"]
+
+FILE: Final = "bound_addresses.json"
+MARK: Final = Mark(0x4E)
+KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
+MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
+RETRY_INTERVAL: Final = 10.0  # s
+
+
+class _Placement(AddressPlacement[str]):
+    """Each interface is a position. The addresses in `configured` are ours, whoever added them."""
+
+    configured: frozenset[tuple[Address, str]] = frozenset()
+
+    def _is_ours(self, entry: InterfaceAddress, name: str, managed: frozenset[str]) -> bool:
+        return (entry.address, name) in self.configured or super()._is_ours(entry, name, managed)
+
+
+class BoundAddresses(Component):
+    """The component. `dataplane` is the name of the dataplane, `directory` the state directory, or ""."""
+
+    name: ClassVar[str] = "vip_bind_dev"
+
+    def __init__(
+        self, services: Callable[[], Sequence[ServiceState]], dataplane: str, directory: str
+    ) -> None:
+        self._services = services
+        self._dataplane = dataplane
+        self._ownership = Ownership(directory, FILE)
+        self._bound: list[ServiceState] = []
+        self._placement: _Placement | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._changed = asyncio.Event()
+        self._problems: list[Problem] = []
+
+    async def configure(self, config: Config) -> None:
+        self._bound = [service for service in self._services() if service.vs.vip_device]
+        if self._dataplane not in KERNEL_DATAPLANES:
+            what, evidence = "`vip_bind_dev` has no effect", f"the dataplane is {self._dataplane}"
+            remedy = "add the address with quorum_up, and delete it with quorum_down"
+            self._report([Problem("not_implemented", what, "", evidence, remedy)] if self._bound else [])
+            return
+        if self._placement is None:
+            self._ownership.load()
+            if not self._bound and not self._ownership.places:
+                return
+            self._placement = _Placement(Rtnetlink(), self._ownership, {}, mark=MARK)
+            self._task = asyncio.get_running_loop().create_task(self._follow(Listener()), name=self.name)
+        await self._place(self._wanted())
+
+    def on_events(self, events: Sequence[Event]) -> None:
+        if self._bound and any(isinstance(event, QuorumGained | QuorumLost) for event in events):
+            self._changed.set()
+
+    def problems(self) -> list[Problem]:
+        return self._problems
+
+    async def release(self, *, keep_table: bool) -> None:
+        if self._task is not None:
+            await cancel_and_wait([self._task])
+        if self._placement is not None:
+            if not keep_table:
+                await self._place({})
+            self._placement.kernel.close()
+        self._placement = self._task = None
+
+    async def _follow(self, listener: Listener) -> None:
+        """Place the addresses after each change of a quorum, and of the addresses or links of the host."""
+
+        def on_notification() -> None:
+            listener.drain()
+            self._changed.set()
+
+        loop = asyncio.get_running_loop()
+        loop.add_reader(listener, on_notification)
+        try:
+            while True:
+                await self._changed.wait()
+                self._changed.clear()
+                with log.guard(self.name):
+                    await self._place(self._wanted())
+                await asyncio.sleep(MIN_INTERVAL)
+        finally:
+            loop.remove_reader(listener)
+            listener.close()
+
+    def _wanted(self) -> dict[Address, str]:
+        return dict(place for service in self._bound if service.quorum_up for place in _places(service))
+
+    async def _place(self, wanted: Mapping[Address, str]) -> None:
+        placement = self._placement
+        assert placement is not None
+        configured = frozenset(place for service in self._bound for place in _places(service))
+
+        def place() -> list[str]:
+            placement.configured = configured
+            names = {name for _, name in configured} | self._ownership.interfaces()
+            placement.interfaces = {name: name for name in names}
+            before = placement.found()
+            outcome = placement.place(wanted)
+            after = placement.found()
+            for address in outcome.moved:
+                if after.get(address) != before.get(address):
+                    name = after.get(address)
+                    change = f"added to {name}" if name else f"removed from {before.get(address)}"
+                    moves.append(f"VIP {address} {change}")
+            return outcome.refused
+
+        moves: list[str] = []
+        try:
+            refusals = await placement.kernel.run(place)
+        except (KeepaliveError, OSError) as error:
+            refusals = [str(error)]
+            asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._changed.set)
+        for text in moves:
+            log.info(text)
+        what, remedy = (
+            "cannot change the addresses of `vip_bind_dev`",
+            "correct the name, or create the interface",
+        )
+        self._report(
+            [Problem("vip_not_bound", what, "", text, remedy, Severity.CRITICAL) for text in refusals[:1]]
+        )
+
+    def _report(self, problems: list[Problem]) -> None:
+        for problem in problems:
+            if problem not in self._problems:
+                log.warning(f"{problem}: {problem.remedy}")
+        self._problems = problems
+
+
+def _places(service: ServiceState) -> Iterator[tuple[Address, str]]:
+    device = service.vs.vip_device or ""
+    if service.vs.endpoint is not None:
+        yield service.vs.endpoint.address, device
+    for member in service.members:
+        if member.addresses is not None:
+            yield from ((address, device) for address in member.addresses.addresses())

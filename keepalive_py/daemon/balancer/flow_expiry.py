@@ -1,0 +1,180 @@
+"""Has IPVS forget the clients of servers that are drained or disabled, or that failed with `lvs_move_flows`.
+
+IPVS has one switch for all connections and one for all persistence, so each is on as briefly as possible.
+Since Linux 5.9 the removal of a server ends the connections of all servers outside of the table, if the
+switch is on at that moment. Older kernels end a connection at its next packet: there the switch stays on as
+long as the override.
+
+The other dataplanes forget such clients by themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.dataplane.switches import EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES, IpvsSwitches
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.override import Weights
+from keepalive_py.health.service_state import ServiceState
+from keepalive_py.kernel.links import kernel_version
+from keepalive_py.net import Endpoint
+from keepalive_py.plan.desired import place_in, slots
+from keepalive_py.plan.steps import AddDestination, DeleteDestination, Step
+from keepalive_py.plan.table import Destination, ServiceKey
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.tasks import cancel_and_wait
+
+if TYPE_CHECKING:
+    from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+
+__all__ = ["FlowExpiry"]
+
+EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
+EFFECTS: Final = {
+    EXPIRE_CONNECTIONS: "the clients of servers that left the table hang",
+    EXPIRE_TEMPLATES: "persistent clients return to servers with weight 0",
+}
+
+
+def expires_at_removal() -> bool:
+    return kernel_version() >= (5, 9)
+
+
+class FlowExpiry(Component):
+    """The component. `dataplane` is the name of the dataplane."""
+
+    name: ClassVar[str] = "flow expiry"
+
+    def __init__(self, balancer: LoadBalancer, dataplane: str, state: StateDirectory) -> None:
+        self._balancer = balancer
+        self._is_active = dataplane == "ipvs"
+        self._switches = IpvsSwitches(state)
+        self._errors: dict[str, str] = {}
+        self._moves_flows = False
+        self._is_configured = False
+        self._removed: dict[ServiceState, set[Endpoint]] = {}  # by overrides
+        self._persistent: set[ServiceState] = set()  # with a drained server
+        self._is_ending = False  # connections are to end after the change that is under way
+        self._absent: list[
+            tuple[ServiceKey, Destination]
+        ] = []  # of their servers, those that were out before
+        self._task: asyncio.Task[None] | None = None
+
+    async def prepare(self, config: Config) -> None:
+        self._switches.namespace = config.global_defs.net_namespace_ipvs
+        self._moves_flows = config.global_defs.lvs_move_flows
+        if self._moves_flows:
+            self._update()
+
+    async def configure(self, config: Config) -> None:
+        present = self._balancer.index
+        self._removed = {service: each for service, each in self._removed.items() if service in present}
+        self._persistent = {service for service in self._persistent if service in present}
+        self._is_configured = True
+        self._update()
+
+    async def close(self, *, keep_table: bool) -> None:
+        if self._task is not None:
+            await cancel_and_wait([self._task])
+        self._task = None
+        if not keep_table:
+            self._moves_flows, self._removed, self._persistent = False, {}, set()
+        self._update()
+
+    def problems(self) -> Iterator[Problem]:
+        for name, error in self._errors.items():
+            setting = f"net.ipv4.vs.{name}"
+            evidence, remedy = f"cannot set {setting}: {error}", f"sysctl -w {setting}=1, then reload"
+            yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
+
+    def obstacle(self, service: ServiceState) -> str:
+        """Return why a drained server of the service may have clients that no counter shows, or ""."""
+        for name, services in ((EXPIRE_CONNECTIONS, self._removed), (EXPIRE_TEMPLATES, self._persistent)):
+            if name in self._errors and service in services:
+                return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
+        return "its flows are being moved" if self._task is not None and service in self._removed else ""
+
+    def before_change(self, service: ServiceState, weights: Weights) -> None:
+        """Set the switches for the weights that overrides are about to give to the servers of a service."""
+        if not self._is_active or not (weights or service in self._removed or service in self._persistent):
+            return
+        before = self._wanted()
+        known = self._removed.pop(service, set())
+        if removed := {endpoint for endpoint, weight in weights.items() if weight is None}:
+            self._removed[service] = removed
+        for rs in service.vs.real_servers:
+            if rs.endpoint in removed and rs.endpoint not in known:
+                self._note_removal(service.vs, rs)
+        self._persistent.discard(service)
+        if service.vs.persistence_timeout and self._balancer.overrides.overrides.drains(service):
+            self._persistent.add(service)
+        if self._is_ending and self._task is None:
+            self._task = asyncio.get_running_loop().create_task(self._end_connections(), name=self.name)
+        if self._wanted() != before:
+            self._update()
+
+    def _note_removal(self, vs: VirtualServer, rs: RealServer) -> None:
+        """Plan the end of a server's connections, unless the last process has removed it."""
+        balancer = self._balancer
+        for slot in slots(vs, balancer.running.config, balancer.desired.fwmarks):
+            entry = balancer.writer.mirror.present.get(slot.service.key)
+            endpoint = place_in(slot, rs.endpoint, rs.forwarding)
+            if entry is None or endpoint is None:
+                continue
+            is_present = endpoint in entry.destinations
+            self._is_ending |= is_present or self._is_configured
+            if not is_present and self._is_configured:
+                self._absent.append(
+                    (slot.service.key, Destination(endpoint, rs.forwarding, 0, tunnel=rs.tunnel))
+                )
+
+    async def _end_connections(self) -> None:
+        writer = self._balancer.writer
+        while self._is_ending:
+            async with writer.paused():  # which waits for the change that is under way
+                absent, self._absent, self._is_ending = self._absent, [], False
+                with log.guard(self.name):
+                    await self._remove_again(absent)
+            await asyncio.sleep(EXPIRY_TIME)
+        self._task = None
+        self._update()
+
+    async def _remove_again(self, absent: list[tuple[ServiceKey, Destination]]) -> None:
+        """Add and remove one of these servers: the kernel ends connections only at a removal."""
+        writer = self._balancer.writer
+        for key, destination in absent:
+            entry = writer.mirror.present.get(key)
+            if entry is not None and destination.endpoint not in entry.destinations:
+                steps: list[Step] = [
+                    AddDestination(key, destination),
+                    DeleteDestination(key, destination.endpoint),
+                ]
+                try:
+                    if await writer.dataplane.apply(steps):
+                        writer.schedule_read()
+                except (KeepaliveError, OSError) as error:
+                    log.warning(f"Cannot end the connections of {destination.endpoint}: {error}")
+                return
+
+    def _wanted(self) -> set[str]:
+        ends_connections = self._task is not None or (self._removed and not expires_at_removal())
+        needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: self._persistent}
+        return {name for name, is_needed in needs.items() if is_needed or self._moves_flows}
+
+    def _update(self) -> None:
+        if not self._is_active:
+            return
+        wanted = self._wanted()
+        if self._removed and EXPIRE_CONNECTIONS in self._errors:
+            wanted.add(EXPIRE_CONNECTIONS)  # those connections are still there
+        self._switches.require(wanted)
+        before, self._errors = self._errors, self._switches.errors
+        if before != self._errors:
+            for problem in self.problems():
+                log.warning(f"{problem}: {problem.remedy}")

@@ -1,0 +1,56 @@
+"""A start by `keepalive-ctl takeover`: the table says which servers are up.
+
+The command listens on an abstract Unix socket meanwhile. It belongs to the network namespace, as the table
+does, and reaches a daemon that systemd starts with options of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator
+from typing import Final
+
+from keepalive_py.config.model import Config, RealServer
+from keepalive_py.dataplane.table_managers import find_listener
+from keepalive_py.health.lifecycle import Recall
+from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.takeover import continue_from_table
+from keepalive_py.plan.desired import place_in, slots
+from keepalive_py.plan.fwmarks import FwmarkAllocation
+from keepalive_py.plan.table import Table
+
+__all__ = ["announced_takeover", "is_takeover", "recall_from"]
+
+NAME: Final = "\0keepalive_py takeover"
+
+
+@contextlib.contextmanager
+def announced_takeover() -> Iterator[None]:
+    """Raises OSError if another takeover is under way."""
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(NAME)
+        listener.listen()
+        yield
+
+
+def is_takeover() -> bool:
+    return find_listener(NAME) is not None
+
+
+def recall_from(table: Table, config: Config, marks: FwmarkAllocation) -> Recall:
+    """Return what gives a new virtual server its health. One that the table lacks starts as usual."""
+
+    def recall(service: ServiceState, now: float) -> None:
+        slot = next((each for each in slots(service.vs, config, marks) if each.service.key in table), None)
+        if slot is None:
+            return
+        destinations = table[slot.service.key].destinations
+
+        def weight_of(rs: RealServer) -> int | None:
+            endpoint = place_in(slot, rs.endpoint, rs.forwarding) or rs.endpoint
+            return destinations[endpoint].weight if endpoint in destinations else None
+
+        continue_from_table(service, weight_of)
+
+    return recall

@@ -1,0 +1,75 @@
+"""Tells the other nodes which drains of the cluster are complete on this one, for `drain --wait`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.overrides.remaining import count_remaining
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.override import Action, Override
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["ClusterDrains", "drain_name"]
+
+MIN_INTERVAL: Final = 1.0  # seconds from one count to the next
+MAX_DUTY_CYCLE: Final = 0.05  # of the time that counting may take
+
+
+def drain_name(override: Override) -> str:
+    """Return a name that no earlier drain of the server had."""
+    return f"{override.whom()} at {override.created_at:.3f}"
+
+
+class ClusterDrains(Component):
+    """The component. It counts connections only while such a drain has some."""
+
+    name: ClassVar[str] = "cluster drains"
+
+    def __init__(self, balancer: LoadBalancer) -> None:
+        self._balancer = balancer
+        self._overrides: list[Override] = []  # for which `_complete` is valid
+        self._complete: set[Override] = set()
+        self._task: asyncio.Task[None] | None = None
+        self.on_change: Callable[[], None] = lambda: None
+
+    def completed(self) -> list[str]:
+        """Return the names of the drains that are known to be complete, and start to count the others."""
+        overrides = list(self._balancer.overrides.overrides.by_key.values())
+        if overrides != self._overrides:  # a more specific one may have brought a server back
+            self._overrides, self._complete = overrides, set()
+        if self._pending() and (self._task is None or self._task.done()):
+            self._task = asyncio.get_running_loop().create_task(self._count(), name=self.name)
+        return sorted(map(drain_name, self._complete))
+
+    def _pending(self) -> list[Override]:
+        drains = (each for each in self._overrides if each.cluster and each.action is Action.DRAIN)
+        return [drain for drain in drains if drain not in self._complete]
+
+    async def _count(self) -> None:
+        while pending := self._pending():
+            began = time.monotonic()
+            with log.guard(self.name):
+                await self._count_once(pending)
+            await asyncio.sleep(max(MIN_INTERVAL, (time.monotonic() - began) / MAX_DUTY_CYCLE))
+
+    async def _count_once(self, pending: list[Override]) -> None:
+        overrides, writer = self._overrides, self._balancer.writer
+        await writer.wait_synced()
+        try:
+            results = await count_remaining(self._balancer, pending, await writer.dataplane.counters())
+        except (KeepaliveError, OSError):
+            return  # the drains stay incomplete
+        done = {drain for drain, result in zip(pending, results, strict=True) if result.connections == 0}
+        if done and overrides is self._overrides:
+            self._complete |= done
+            self.on_change()
+
+    async def release(self, *, keep_table: bool) -> None:
+        if self._task is not None:
+            await cancel_and_wait([self._task])

@@ -1,0 +1,70 @@
+"""The clients that a drained server still has on this node. What is not known is not counted as none."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.override import Override
+from keepalive_py.health.service_state import ServiceState
+from keepalive_py.net import Protocol
+from keepalive_py.plan.desired import place_in, slots
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.switch_interval import TimeSlice
+
+__all__ = ["Remaining", "count_remaining"]
+
+# Their inactive connections are being closed. Flows of UDP, which a fwmark can have, are never active.
+WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
+
+
+class Remaining(NamedTuple):
+    """`connections` is None if it is not known, or can still grow; `obstacle` then says why."""
+
+    connections: int | None
+    obstacle: str = ""
+
+
+async def count_remaining(
+    balancer: LoadBalancer, overrides: list[Override], counters: Mapping[ServiceKey, ServiceCounters]
+) -> list[Remaining]:
+    """Count for each override the connections of all servers that it names, also of those for which a more
+    specific one is in force."""
+    results, time_slice = [Remaining(0)] * len(overrides), TimeSlice()
+    positions = {override.key: position for position, override in enumerate(overrides)}
+    for service in balancer.services:
+        name = vs_name(service.vs)
+        for index, rs in enumerate(service.vs.real_servers):
+            servers = (str(rs.endpoint), str(rs.endpoint.address))
+            for key in positions.keys() & {(each, server) for each in (name, "") for server in servers}:
+                total = results[positions[key]]
+                if total.connections is not None:
+                    own = _of_server(balancer, service, index, counters)
+                    results[positions[key]] = (
+                        own if own.connections is None else Remaining(total.connections + own.connections)
+                    )
+        await time_slice.checkpoint()
+    return results
+
+
+def _of_server(
+    balancer: LoadBalancer, service: ServiceState, index: int, counters: Mapping[ServiceKey, ServiceCounters]
+) -> Remaining:
+    if obstacle := balancer.writer.error or balancer.flow_expiry.obstacle(service):
+        return Remaining(None, obstacle)
+    rs, count = service.vs.real_servers[index], 0
+    for slot in slots(service.vs, balancer.running.config, balancer.desired.fwmarks):
+        key, endpoint = slot.service.key, place_in(slot, rs.endpoint, rs.forwarding)
+        entry = balancer.writer.mirror.present.get(key)
+        if entry is None or endpoint is None or endpoint not in entry.destinations:
+            continue
+        if entry.destinations[endpoint].weight:
+            return Remaining(None, f"{endpoint} still gets new connections of {key}")
+        own = counters[key].destinations.get(endpoint) if key in counters else None
+        if own is None:
+            return Remaining(None, f"the dataplane has no counters for {endpoint} of {key}")
+        count += own.active_connections + (0 if key.protocol in WITH_STATES else own.inactive_connections)
+    return Remaining(count)

@@ -1,0 +1,64 @@
+"""The lines of the running configuration that have no effect, as problems."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.keywords.fullnat import LIMITED_KEYWORDS
+from keepalive_py.config.language.diagnostics import Diagnostic, Span
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.problem import Problem
+
+__all__ = ["IgnoredSettings"]
+
+MAX_PROBLEMS: Final = 20  # of each kind
+KINDS: Final = {  # codes of diagnostics, by the kind of problem
+    "not_implemented": ("not-implemented", "group-family"),
+    "unknown_keyword": ("unknown-keyword", "unknown-block"),
+}
+
+
+class IgnoredSettings(Component):
+    """The component. `options` are the `service_options` of the dataplane."""
+
+    name: ClassVar[str] = "ignored settings"
+
+    def __init__(self, running: RunningConfig, options: Collection[str]) -> None:
+        self._running = running
+        self._options = options
+        self._problems: list[Problem] = []
+
+    async def configure(self, config: Config) -> None:
+        diagnostics = [each for one in self._running.loaded.diagnostics for each in one.omitted or (one,)]
+        self._problems = list(self._of_dataplane(config))
+        for kind, codes in KINDS.items():
+            self._problems += _problems(kind, (each for each in diagnostics if each.code in codes))
+
+    def problems(self) -> list[Problem]:
+        return self._problems
+
+    def _of_dataplane(self, config: Config) -> Iterator[Problem]:
+        for field, (name, support) in LIMITED_KEYWORDS.items():
+            users = (vs for vs in config.virtual_servers if getattr(vs, field))
+            if field not in self._options and (vs := next(users, None)) is not None:
+                what = f"`{name}` is not implemented by this dataplane"
+                yield Problem("not_implemented", what, _place(vs.where), f"it {support}", "remove the line")
+
+
+def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]:
+    """Yield one problem for each summary, at its first line."""
+    first: dict[str, Diagnostic] = {}
+    for diagnostic in diagnostics:
+        first.setdefault(diagnostic.summary, diagnostic)
+    for each in islice(first.values(), MAX_PROBLEMS):
+        effect, _, advice = each.notes[0].partition(": ")
+        remedy = advice or each.label or "correct or remove the line"
+        yield Problem(kind, each.summary, _place(each.subject), effect, remedy)
+
+
+def _place(span: Span | None) -> str:
+    return "" if span is None else f"{span.file}:{span.line}"

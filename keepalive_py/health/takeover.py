@@ -1,0 +1,36 @@
+"""Start with the health that another program has written into the table. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from keepalive_py.config.model import RealServer
+from keepalive_py.health.checker_state import CheckState
+from keepalive_py.health.quorum import has_gained, still_has
+from keepalive_py.health.service_state import ServerState, ServiceState
+
+__all__ = ["continue_from_table"]
+
+
+def continue_from_table(service: ServiceState, weight_of: Callable[[RealServer], int | None]) -> None:
+    """Let servers that get connections start as up, even with alpha, and the others as down. `weight_of`
+    returns None for a server that is not in the table."""
+    for server in service.servers:
+        _continue(server, weight_of(server.rs))
+    service.put(service.servers)
+    service.quorum_up = still_has(service) and not has_gained(service)  # as after a restart
+
+
+def _continue(server: ServerState, weight: int | None) -> None:
+    rs = server.rs
+    if weight == 0 == rs.weight and rs.inhibit_on_failure:
+        return  # the table is the same whether it is up or down
+    is_up = weight is not None and not (weight == 0 and rs.inhibit_on_failure)
+    unknown = [checker for checker in server.checkers if checker.last is None]  # not a file or BFD session
+    for checker in unknown:
+        checker.state = CheckState.NEW_UP if is_up else CheckState.NEW_DOWN
+    server.put(server.checkers)
+    dynamic = next((checker for checker in unknown if getattr(checker.config, "dynamic", False)), None)
+    if dynamic is not None and weight is not None and is_up and weight != server.weight:
+        dynamic.requested_weight = rs.weight + weight - server.weight
+        server.put(server.checkers)

@@ -1,0 +1,156 @@
+"""When a drain is complete, and what it does to the table. `--wait` never takes unknown for zero."""
+
+import argparse
+import errno
+
+import pytest
+from daemon_rig import REFUSED, virtual_server
+from until import until
+
+from keepalive_py.cli.commands.daemon.overrides import wait_drained
+from keepalive_py.config.model import SchedulerFlag
+from keepalive_py.daemon.balancer import flow_expiry
+from keepalive_py.dataplane import switches
+from keepalive_py.dataplane.interface import Counters, ServiceCounters
+from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.health import override
+
+A, B = "10.1.0.1", "10.1.0.2"
+TWO = virtual_server(A, B)
+UDP = TWO.replace("TCP\n", "UDP\n")
+MARK = TWO.replace("10.0.0.1 80", "fwmark 1").replace("protocol TCP", "")
+REQUEST = {
+    "service": "",
+    "vip": "",
+    "node": False,
+    "weight": None,
+    "seconds": 0,
+    "reason": "",
+    "force": False,
+}
+
+
+async def give(rig, action, server, **more):
+    await rig.runtime.backend.create_override({**REQUEST, "action": action, "server": server, **more}, "a")
+
+
+async def remaining(rig):
+    rows = (await rig.runtime.backend.list_overrides({"service": "", "server": ""}))["overrides"]
+    return rows[0]["remaining"], rows[0]["obstacle"]
+
+
+def count(rig, active, inactive):
+    async def counters():
+        each = Counters(active_connections=active, inactive_connections=inactive)
+        table = await rig.dataplane.read()
+        return {key: ServiceCounters(each, dict.fromkeys(table[key].destinations, each)) for key in table}
+
+    rig.dataplane.counters = counters
+
+
+@pytest.mark.parametrize(("text", "expected"), [(TWO, 1), (UDP, 3), (MARK, 3)], ids=["TCP", "UDP", "fwmark"])
+async def test_flows_without_a_state_count(start, monkeypatch, text, expected):
+    monkeypatch.setattr(override, "UDP_GRACE", 1000.0)
+    rig = await start(text)
+    count(rig, 1, 2)
+    await give(rig, "drain", A)
+    assert await remaining(rig) == (expected, "")
+
+
+async def test_counters_from_before_the_drain_do_not_end_it(start):
+    rig = await start(TWO)
+    await rig.runtime.backend.list_overrides({"service": "", "server": ""})
+    count(rig, 1, 0)
+    await give(rig, "drain", A)
+    assert await remaining(rig) == (1, "")
+
+
+async def test_counters_that_cannot_be_read_are_unknown(start):
+    async def refuse():
+        raise KernelError("read", errno.EIO, "")
+
+    rig = await start(TWO)
+    rig.dataplane.counters = refuse
+    await give(rig, "drain", A)
+    assert (await remaining(rig))[0] is None
+
+
+async def test_a_more_specific_override_keeps_the_server_in_use(start):
+    rig = await start(TWO)
+    await give(rig, "drain", A)
+    await give(rig, "weight", f"{A}:80", weight=5)
+    assert await remaining(rig) == (None, f"{A}:80 still gets new connections of TCP 10.0.0.1:80")
+
+
+async def test_a_server_of_udp_leaves_after_its_grace_unless_it_is_the_last(start, monkeypatch):
+    monkeypatch.setattr(override, "UDP_GRACE", 0.05)
+    rig = await start(UDP)
+    await give(rig, "drain", A)
+    (entry,) = rig.balancer.writer.mirror.present
+    await until(lambda: len(rig.balancer.writer.mirror.present[entry].destinations) == 1)
+    (checker,) = rig.checkers(f"[{B}]:udp:80")
+    rig.balancer.on_check_result(checker, REFUSED, 0.0, 0.0)
+    await rig.balancer.writer.wait_synced()
+    assert await rig.table() == {"UDP 10.0.0.1:80": {f"{A}:80": 0}}
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "during"),
+    [("sh", ("sh", SchedulerFlag.SCHED1)), ("mh", ("mh", SchedulerFlag.SCHED1)), ("dh", ("lblc", 0))],
+)
+async def test_a_hash_changes_only_during_the_override(start, scheduler, during):
+    async def settings():
+        (entry,) = (await rig.dataplane.read()).values()
+        return entry.service.scheduler, entry.service.flags
+
+    rig = await start(TWO.replace("lb_algo rr", f"lb_algo {scheduler}\ninhibit_on_failure"))
+    await give(rig, "weight", A, weight=0)
+    assert await settings() == during
+    await rig.runtime.backend.delete_override({**REQUEST, "server": A}, "a")
+    await rig.fails(A)
+    assert await settings() == (scheduler, 0)
+
+
+async def test_a_switch_that_cannot_be_set_is_a_problem_and_no_complete_drain(start, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    monkeypatch.setattr(switches, "_switch", refuse)
+    rig = await start(virtual_server(A, B, more="persistence_timeout 60"))
+    rig.balancer.flow_expiry._is_active = True
+    await give(rig, "drain", A)
+    text = "cannot set net.ipv4.vs.expire_quiescent_template: Read-only file system"
+    assert await remaining(rig) == (None, text)
+    assert [each.evidence for each in rig.components.problems() if each.kind == "flows_not_moved"] == [text]
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_an_old_kernel_keeps_the_switch_while_a_server_is_disabled(start, monkeypatch, is_new):
+    calls = []
+    monkeypatch.setattr(switches.IpvsSwitches, "require", lambda _, wanted: calls.append(set(wanted)))
+    monkeypatch.setattr(flow_expiry, "expires_at_removal", lambda: is_new)
+    rig = await start(TWO)
+    rig.balancer.flow_expiry._is_active = True
+    await give(rig, "disable", A)
+    await until(lambda: len(calls) == 2)
+    assert calls == [{"expire_nodest_conn"}, set() if is_new else {"expire_nodest_conn"}]
+    await rig.runtime.backend.delete_override({**REQUEST, "server": A}, "a")
+    assert calls[-1] == set()
+
+
+class Replies:
+    def __init__(self, *rows):
+        self.rows = rows
+
+    def get(self, path):
+        return {"overrides": self.rows}
+
+
+def test_the_command_waits_for_what_is_unknown_and_notices_the_end_of_its_drain(capsys):
+    drain = {"service": "", "server": A, "action": "drain", "active_connections": 0}
+    args = argparse.Namespace(server=A, json=False)
+    assert wait_drained(Replies({**drain, "remaining": None, "obstacle": "why"}), args, 0.0, [drain]) == 1
+    assert "unknown (why)" in capsys.readouterr().err
+    assert wait_drained(Replies(drain), args, 0.0, [drain]) == 0  # an older daemon
+    with pytest.raises(KeepaliveError, match="no longer drained"):
+        wait_drained(Replies(), args, 0.0, [drain])
