@@ -26,6 +26,7 @@ from keepalive_py.system.atomic_write import open_null
 # The files of `commands/`, in the order of --help.
 FILES = (
     "daemon.status",
+    "doctor",
     "daemon.lists",
     "daemon.check",
     "daemon.dashboard",

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import time
 
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.dataplane import agent_of, choose
+from keepalive_py.dataplane import IPVS, NFTABLES, agent_of, choose
+from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
+from keepalive_py.diagnosis.host import Host, is_forwarding_off
+from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.lifecycle import start
+from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.plan.desired import desired
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.steps import Step
+from keepalive_py.problem import merged
 
 EXIT_FATAL = 1
 
@@ -40,8 +46,26 @@ async def print_plan(ready: LoadedConfig, options: Options) -> int:
         print(step)
     print(f"{len(steps)} steps", file=sys.stderr)
     for requirement in unmet:
-        print(f"the kernel would refuse some of them: {requirement}", file=sys.stderr)
+        print(f"some services would not work: {requirement}", file=sys.stderr)
     return EXIT_FATAL if unmet else 0
+
+
+def nat_requirements(config: Config, dataplane: str) -> list[str]:
+    """Return the settings that NAT lacks. The kernel takes its services without them."""
+    if dataplane not in (IPVS, NFTABLES):
+        return []
+
+    def find() -> list[str]:
+        off = frozenset(filter(is_forwarding_off, translated_families(config)))
+        conditions = Conditions(forwarding_off=off, routed=(Forwarding.NAT,))
+        with contextlib.closing(Host()) as host:
+            services = services_of(config, config.virtual_servers if off else ())
+            problems = [
+                forwarding_problem(each) for each in services if unforwarded(each, conditions, host.is_local)
+            ]
+        return [f"{problem}, run `{problem.remedy}`" for problem in merged(problems)]
+
+    return run_in(config.global_defs.net_namespace_ipvs, find)
 
 
 async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]:
@@ -61,6 +85,7 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         want = desired(
             config, services, holds=dataplane.service_options, marks=marks, dataplane=dataplane.name
         )
-        return diff(want, have, owned=frozenset()), await dataplane.unmet_requirements(want)
+        unmet = await dataplane.unmet_requirements(want)
+        return diff(want, have, owned=frozenset()), unmet + nat_requirements(config, dataplane.name)
     finally:
         await dataplane.close()

@@ -34,6 +34,7 @@ from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.nftables.component import NftablesOptions
+from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.health.events import Event
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
@@ -141,6 +142,9 @@ def create_components(
         lambda: writer.policy.drift is DriftPolicy.REPAIR, lambda text: writer.drift.count(VIP_MOVED, text)
     )
     node = Node(state)
+    diagnosis = Diagnosis(
+        DiagnosisSource(writer, source.fwmarks, lambda: balancer.running.loaded.diagnostics), node
+    )
     announcer = Announcer(source, dataplane, drift, balancer.event_log, balancer.statistics.events, node)
     balancer.on_change = announcer.wake
     settings = KernelSettings(dataplane)
@@ -183,6 +187,7 @@ def create_components(
         OptionInserter(dataplane.name, state),
         # Before the announcer, too: a node needs its copies before it gets traffic.
         replicator,
+        diagnosis,  # before the announcer and VRRP, which take no address that cannot be forwarded
         announcer,
         vrrp,
         # After the announcer, which withdraws services while their local addresses are still there.

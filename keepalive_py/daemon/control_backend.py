@@ -25,6 +25,7 @@ from keepalive_py.control.http.response_cache import ResponseCache
 from keepalive_py.control.metrics import Exposition, config_metrics, daemon_metrics, service_metrics
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components
+from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -68,6 +69,7 @@ class ControlBackend:
     ) -> None:
         self.response_cache = ResponseCache()
         self.webhooks: Callable[[], Mapping[str, Any]] = dict
+        self.config_source: Json = {}
         self._balancer = balancer
         self._components = components
         self._configurations = configurations
@@ -87,6 +89,9 @@ class ControlBackend:
             reasons.append(f"the kernel refused {writer.refused} steps")
         if writer.error:
             reasons.append(f"the table cannot be brought up to date: {writer.error}")
+        if obstacles := self._components.get(Node).obstacles:
+            address, reason = next(iter(obstacles.items()))
+            reasons.append(f"cannot forward {address}: {reason}")
         return reasons
 
     def status(self) -> Json:
@@ -115,6 +120,7 @@ class ControlBackend:
             "local_addresses_full": status[LocalAddresses.name].get("full", []),
             "session_replication": status[SessionReplicator.name] or None,
             "config_files": list(self._context.config.files),
+            "config_source": self.config_source,
         }
 
     def cluster(self) -> Json:
@@ -253,6 +259,13 @@ class ControlBackend:
     @property
     def _drains(self) -> DrainRequests:
         return DrainRequests(self._components.get(Node), self._balancer.event_log)
+
+
+def config_source(options: Options) -> Json:
+    """Return the options with which another program reads the same configuration."""
+    files = {name: getattr(options, name) for name in ("config_file", "extra_file", "template", "values")}
+    absolute = {name: path and os.path.abspath(path) for name, path in files.items()}
+    return {**absolute, "config_id": options.config_id, "namespace": options.namespace}
 
 
 def count_servers(services: list[ServiceState], emptied_by_override: int) -> Json:

@@ -26,7 +26,7 @@ from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.control.service import ControlService
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components, create_components
-from keepalive_py.daemon.control_backend import ControlBackend
+from keepalive_py.daemon.control_backend import ControlBackend, config_source
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -159,6 +159,7 @@ class DaemonRuntime:
         control = ControlService(
             backend, self.paths.control, log.warning, log.internal_error, self.options.control_group
         )
+        backend.config_source = config_source(self.options)
         backend.webhooks = control.webhooks.status
         components.add(
             *create_components(

@@ -110,7 +110,9 @@ async def choose(
         dataplane = await _open(NFTABLES, namespace, agent)
     except (FeatureMissing, KernelError) as error:
         warn(f"{no_ipvs}; {error}; services are kept in memory only, NO TRAFFIC IS BALANCED")
-        return await _open("memory", namespace, agent)
+        stand_in = MemoryDataplane()
+        stand_in.stands_in_because = f"{no_ipvs}; {error}"
+        return stand_in
     warn("This kernel has no IPVS: using the nftables dataplane, which has NAT and FULLNAT")
     return dataplane
 

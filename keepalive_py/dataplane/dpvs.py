@@ -22,6 +22,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
+from urllib.parse import quote
 
 import aiohttp
 
@@ -40,7 +41,8 @@ from keepalive_py.wire.dpvs import Json, Request
 
 MAX_REQUESTS: Final = 8  # at the same time
 TABLE_QUERY: Final = {"healthcheck": "true", "stats": "true"}
-NOT_FOUND: Final = 404
+NO_CONTENT, NOT_FOUND = 204, 404
+FIRST_DEVICE: Final = "dpdk0"
 MAX_LOGGED: Final = 200  # characters of an answer
 
 # The errno and the hint for an HTTP status.
@@ -136,12 +138,26 @@ class DpvsDataplane:
         answer = await self._send("GET", path, query=TABLE_QUERY if path == wire.SERVICES else None)
         if answer.status == NOT_FOUND:
             return None
+        if answer.status == NO_CONTENT and path == wire.SERVICES and (await self._ask_device()).ok:
+            return None
         if answer.status != 200:  # 204: the agent is there, but DPVS does not answer it
             raise KernelError(f"read {path} of DPVS", errno.EIO, _error_text(answer) or "is DPVS running?")
         try:
             return json.loads(answer.text)
         except ValueError:
             raise WireError(f"DPVS's agent: {path} is not JSON") from None
+
+    async def _ask_device(self) -> AgentReply:
+        """Ask what only a running DPVS answers. For its table the agent returns 204 also if it is empty."""
+        name = quote(self._agent.device or FIRST_DEVICE, safe="")
+        return await self._send("GET", f"/v2/device/{name}/nic")
+
+    async def is_dead(self) -> bool:
+        """Return whether the agent cannot reach DPVS. Raises KernelError if the agent does not answer."""
+        if (await self._ask_device()).ok:
+            return False
+        # The device may have another name.
+        return (await self._send("GET", wire.SERVICES, query={"healthcheck": "true"})).status == NO_CONTENT
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         by_service: dict[ServiceKey, list[Step]] = {}

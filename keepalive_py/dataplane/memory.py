@@ -119,6 +119,7 @@ class MemoryDataplane:
     with `table`. `unsupported` says why a destination cannot join the others of its service, if so."""
 
     name = "memory"
+    stands_in_because = ""  # why no dataplane of the kernel could be used, if one was wanted
     service_options = OPTION_NAMES
     supports_fwmarks = True
 

@@ -17,6 +17,7 @@ import pytest
 from lab.daemons import PreloadedKeepalivePy
 from lab.needs import without_nat_by_nftables
 from lab.preload import Preload
+from lab.site import doctor
 
 from keepalive_py.ecmp import linux
 from keepalive_py.ecmp.flow import Flow, NextHop
@@ -121,3 +122,20 @@ def test_scenario(
     with capsys.disabled():
         for line in (*context.report, scenarios.client_impact(client.attempts, context.started)):
             print(f"\n  {cluster.kind:5} {scenarios.title(scenario)}: {line}", end="")
+
+
+def test_the_doctor_and_the_status_find_nothing(cluster: Cluster) -> None:
+    cluster.wait_healthy()
+    daemon = cluster.daemons[1]
+    result = doctor(daemon.namespace, "--control", str(daemon.control))
+    assert result["state"] == "ok", result["summary"]
+    assert daemon.status()["problems"] == []
+
+
+def test_a_node_without_forwarding_hands_its_traffic_over(cluster: Cluster) -> None:
+    cluster.wait_healthy()
+    first, *others = cluster.numbers
+    cluster.network.nodes[first].sysctl("net.ipv4.ip_forward", 0)
+    cluster.wait_next_hops(*others, within=5)
+    cluster.network.nodes[first].sysctl("net.ipv4.ip_forward", 1)
+    cluster.wait_healthy()

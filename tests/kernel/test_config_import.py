@@ -38,6 +38,8 @@ EDITED = "-e -t 10.0.0.1:80 -r 192.0.2.1:8080 -m -w 3 -x 9 -y 4"
 @pytest.fixture
 def node() -> Iterator[Namespace]:
     made = Namespace("import")
+    made.sysctl("net.ipv4.ip_forward", 1)
+    made.sysctl("net.ipv6.conf.all.forwarding", 1)
     made.output(["ipvsadm", "-R"], stdin=BY_HAND)
     yield made
     made.close()

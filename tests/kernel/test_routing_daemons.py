@@ -123,6 +123,7 @@ class OneNode:
         self.family = family = 6 if kind in IPV6 else 4
         self.vip = VIPS[family]
         self.node, self.switch = Namespace("node"), Namespace("switch")
+        self.node.sysctl("net.ipv4.ip_forward" if family == 4 else "net.ipv6.conf.all.forwarding", 1)
         link(self.node, "up1", self.switch, "n1")
         prefix_length = "/24" if family == 4 else "/64 nodad"
         self.node.ip(f"addr add dev up1 {NODE[family]}{prefix_length}")

@@ -47,6 +47,7 @@ class DpvsAgent:
         app = web.Application(middlewares=[self._log])
         routes: tuple[tuple[str, str, Any], ...] = (
             ("GET", VS, self.get_all),
+            ("GET", "/v2/device/{name}/nic", self.get_device),
             ("PUT", VS + "/{id}", self.put_service),
             ("DELETE", VS + "/{id}", self.delete_service),
             ("GET", VS + "/{id}/laddr", self.get_local),
@@ -86,12 +87,17 @@ class DpvsAgent:
         answer: web.StreamResponse = await handler(request, body)
         return answer
 
+    async def get_device(self, request: web.Request, body: Any) -> web.Response:
+        if self.dead or request.match_info["name"] != "dpdk0":
+            return web.json_response("", status=500)
+        return web.json_response({"Items": [{"detail": {"name": "dpdk0"}}]})
+
     # ------------------------------------------------------------ services
 
     async def get_all(self, request: web.Request, body: Any) -> web.Response:
         if request.query.get("healthcheck") != "true":
             return web.json_response({"Items": []})  # its own picture, of an agent that started just now
-        if self.dead:
+        if self.dead or not self.services:
             return web.Response(status=204)
         return web.json_response({"Items": [self._service(name) for name in self.services]})
 

@@ -1,0 +1,316 @@
+"""`keepalive-ctl doctor`: why does nothing get through? It changes nothing, and needs no daemon."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any, Final
+
+from keepalive_py.cli.client import Client, NotAnswered, RequestRejected, control_argument
+from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
+from keepalive_py.cli.terminal import Colorizer, pluralize
+from keepalive_py.config.blocks.toa import Toa, ToaModule
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import read
+from keepalive_py.daemon.status.selection import is_service, parse_name
+from keepalive_py.dataclasses import replace
+from keepalive_py.diagnosis.report import Outcome, Report, first_cause
+from keepalive_py.diagnosis.services import Server, services_of
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import Endpoint, Protocol, parse_address
+from keepalive_py.printable import printable
+from keepalive_py.problem import Problem
+from keepalive_py.system.options import DEFAULT_CONFIG
+
+if TYPE_CHECKING:
+    from keepalive_py.diagnosis.doctor import Examination
+    from keepalive_py.diagnosis.real_server import Role
+
+Row = dict[str, Any]
+
+EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
+COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
+DAEMON_TIMEOUT: Final = 10.0  # s
+MAX_TIMEOUT: Final = 60.0
+MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("service", metavar="SERVICE", nargs="?", help="a virtual server (default: all)")
+    parser.add_argument("-f", "--file", help="read this configuration (default: that of the daemon)")
+    parser.add_argument("--extra-file", metavar="FILE", help="also read keywords of keepalive-py from FILE")
+    parser.add_argument(
+        "--config-id", metavar="ID", help="read the lines that @ID selects (default: node name)"
+    )
+    parser.add_argument(
+        "--timeout", type=seconds, default=1.0, metavar="SECONDS", help="wait so long for answers (default 1)"
+    )
+    control_argument(parser)
+    namespace_argument(parser)
+    json_argument(parser)
+    group = parser.add_argument_group("on a real server")
+    group.add_argument("--real-server", action="store_true", help="examine this host as a real server")
+    group.add_argument(
+        "--method",
+        type=str.upper,
+        choices=[method.value for method in Forwarding],
+        help="examine for this forwarding method, without a configuration; SERVICE is ADDRESS:PORT",
+    )
+    group.add_argument("--udp", action="store_true", help="with --method: examine a UDP service")
+    group.add_argument(
+        "--node", type=parse_address, action="append", default=[], metavar="ADDRESS",
+        help="name an address of a load balancer, for the return route",
+    )  # fmt: skip
+    examples(
+        parser,
+        "keepalive-ctl doctor",
+        "keepalive-ctl doctor 192.0.2.10:80",
+        "keepalive-ctl doctor --real-server --method DR 192.0.2.10:80",
+        "exit status: 0 no problem, 1 warning, 2 critical, 3 unknown",
+    )
+
+
+def seconds(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if 0 < float(text) <= MAX_TIMEOUT:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"`{text}` is not a time above 0 and up to {MAX_TIMEOUT:g} seconds")
+
+
+def run(args: argparse.Namespace) -> int:
+    from keepalive_py.diagnosis.doctor import Examination
+
+    others: list[Problem] = []
+    try:
+        if args.real_server or args.method:
+            examination = Examination(run_in(args.namespace, lambda: examine_real_server(args)))
+        else:
+            examination, others = examine_node(args)
+    except (KeepaliveError, OSError) as error:
+        examination = Examination(gaps=[str(error)])
+    problems = [*(problem for report in examination.reports for problem in report.problems()), *others]
+    cause = first_cause(problems)
+    state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
+    summary = (
+        str(cause) if cause else examination.gaps[0] if examination.gaps else all_clear(examination.reports)
+    )
+    if args.json:
+        print_json(
+            {
+                "state": state,
+                "summary": summary,
+                "cause": cause and cause.as_json(),
+                "services": [
+                    {"service": report.service, "steps": [step.as_json() for step in report.steps()]}
+                    for report in examination.reports
+                ],
+                "daemon_problems": [problem.as_json() for problem in others],
+                "gaps": examination.gaps,
+            }
+        )
+    else:
+        # A monitoring system takes what follows a bar for performance data.
+        print(f"{state.upper()}: {printable(summary).replace('|', '/')}")
+        for line in lines(examination, others, Colorizer()):
+            print(line)
+    return EXIT_STATUS[state]
+
+
+# ------------------------------------------------------------ on a node
+
+
+def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
+    """Return the result, and the problems of the daemon that it does not have."""
+    from keepalive_py.diagnosis.doctor import DaemonView, Doctor
+
+    status, daemon = daemon_status(args.control), None
+    if status is not None:
+        toa = status["client_addresses"]
+        known = [Problem.from_json(row) for row in status["problems"]]
+        daemon = DaemonView(
+            dataplane=str(status["table"]["dataplane"]),
+            problems=known,
+            toa_trouble=toa["trouble"] if toa else None,
+        )
+    options = source_of(args, status)
+    loaded = read(options)
+    config = valid(loaded.config, options)
+    chosen, only = select(config, args.service)
+    settings = config.global_defs
+    places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
+    examination = run_in(
+        next((place for place in places if place is not None), None),
+        lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout).examine(chosen, only),
+    )
+    found = {problem.kind for report in examination.reports for problem in report.problems()}
+    found |= {"half_open"} if found else set()  # a symptom of what was found
+    names = [report.service for report in examination.reports]
+    return examination, [
+        problem
+        for problem in (daemon.problems if daemon else ())
+        if problem.kind not in found
+        and (
+            not args.service or not problem.where or any(f"{name} " in f"{problem.where} " for name in names)
+        )
+    ]
+
+
+def daemon_status(path: str) -> Row | None:
+    try:
+        status: Row = Client(path, DAEMON_TIMEOUT).get("/v1/status")
+    except (NotAnswered, RequestRejected):
+        return None
+    return status
+
+
+def source_of(args: argparse.Namespace, status: Row | None) -> Options:
+    """Return how to read the configuration: as the command line says, or else as the daemon does."""
+    if args.file or status is None:
+        return Options(
+            config_file=args.file or DEFAULT_CONFIG, extra_file=args.extra_file, config_id=args.config_id
+        )
+    source = status["config_source"] or {"config_file": next(iter(status["config_files"]), None)}
+    given = {name: getattr(args, name, None) or value for name, value in source.items()}
+    return replace(
+        Options(), **{name: value for name, value in given.items() if value and hasattr(Options, name)}
+    )
+
+
+def valid(config: Config | None, options: Options) -> Config:
+    if config is None:
+        name = options.template or options.config_file
+        raise KeepaliveError(
+            f"{name} is missing or invalid: see keepalive-ctl config check, or name a file with -f"
+        )
+    return config
+
+
+def select(config: Config, name: str | None) -> tuple[Sequence[VirtualServer], Endpoint | None]:
+    """Return the virtual servers of this name, and the address that it selects in groups."""
+    if name is None:
+        return config.virtual_servers, None
+    wanted = parse_name(name)
+    only = None if wanted.address is None else Endpoint(wanted.address, wanted.port or 0)
+    chosen = [
+        vs
+        for vs in config.virtual_servers
+        if is_service(vs, name)
+        or (only and vs.group and any(each.is_at(only) for each in services_of(config, [vs])))
+    ]
+    if not chosen:
+        raise KeepaliveError(f"the configuration has no virtual server {name}")
+    return chosen, only
+
+
+# ------------------------------------------------------------ on a real server
+
+
+def examine_real_server(args: argparse.Namespace) -> list[Report]:
+    from keepalive_py.diagnosis.host import Host
+    from keepalive_py.diagnosis.real_server import Role, examine
+
+    with contextlib.closing(Host()) as host:
+        if args.method:
+            return [examine(host, role_of_arguments(args))]
+        options = source_of(args, None)
+        config = valid(read(options).config, options)
+        chosen, only = select(config, args.service)
+        blocks = [block for block in config.extensions.get("toa", ()) if isinstance(block, Toa)]
+        toa = toa_readers([module for block in blocks for module in block.modules])
+        roles = [
+            Role(
+                virtual=service.key.endpoint, protocol=service.key.protocol, server=server, nodes=args.node,
+                local=list(service.local), toa=toa, expects_toa=bool(blocks),
+            )
+            for service in services_of(config, chosen)
+            if service.key.endpoint and service.key.protocol and (only is None or service.is_at(only))
+            for server in service.servers
+            if host.is_local(server.endpoint.address)
+        ]  # fmt: skip
+        if not roles:
+            raise KeepaliveError(f"no real_server of {options.config_file} is on this host: use --method")
+        return [examine(host, role) for role in roles]
+
+
+def role_of_arguments(args: argparse.Namespace) -> Role:
+    from keepalive_py.diagnosis.real_server import Role
+
+    wanted = parse_name(args.service or "")
+    if wanted.address is None or wanted.port is None or not 0 <= wanted.port <= 0xFFFF:
+        raise KeepaliveError("--method needs the service as ADDRESS:PORT, such as 192.0.2.10:80")
+    own = Endpoint(ip_address(bytes(len(wanted.address.packed))), wanted.port)
+    return Role(
+        virtual=Endpoint(wanted.address, wanted.port),
+        protocol=Protocol.UDP if args.udp else Protocol.TCP,
+        server=Server(own, Forwarding(args.method)),
+        nodes=args.node,
+        toa=toa_readers([]) if args.method == Forwarding.FNAT.value else (),
+    )
+
+
+def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
+    from keepalive_py.client_address.flavours import wanted
+    from keepalive_py.client_address.loaded_modules import LoadedByUs
+    from keepalive_py.client_address.state import inspect
+    from keepalive_py.system.state_directory import StateDirectory
+
+    ours = LoadedByUs(StateDirectory(""), "")
+    states = (inspect(wanted(module), ours) for module in modules or [ToaModule(name="toa")])
+    return list(dict.fromkeys(reader for state in states for reader in state.read_by))
+
+
+# ------------------------------------------------------------ output
+
+
+def all_clear(reports: Sequence[Report]) -> str:
+    steps = (step for report in reports for step in report.steps())
+    skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
+    text = f"no problem found in {pluralize(len(reports), 'service')}"
+    return f"{text}; not tested: {', '.join(skipped)}" if skipped else text
+
+
+def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
+    for report in examination.reports:
+        if len(examination.reports) > MAX_DETAILED and not report.problems():
+            yield f"{report.service}: {all_clear([report]).replace(' in 1 service', '')}"
+            continue
+        yield report.service
+        for step in report.steps():
+            for problem in step.problems:
+                yield from problem_lines(step.step.value, problem, report.service, paint)
+            if not step.problems:
+                yield head(step.outcome, step.step.value, paint) + printable("; ".join(step.notes))
+    if others:
+        yield "the daemon also reports"
+    for problem in others:
+        yield from problem_lines("", problem, "", paint)
+    for gap in examination.gaps if examination.reports else ():
+        yield f"not examined: {printable(gap)}"
+
+
+def head(outcome: Outcome, step: str, paint: Colorizer) -> str:
+    word = f"{outcome.value:<10}"
+    return f"  {paint(COLOURS[outcome], word) if outcome in COLOURS else word}{step:<16}"
+
+
+def problem_lines(step: str, problem: Problem, service: str, paint: Colorizer) -> Iterator[str]:
+    where = (
+        ""
+        if problem.where == service
+        else problem.where.replace(f" of {service}", "")
+        if service
+        else problem.where
+    )
+    yield head(Outcome(problem.severity.value), step, paint) + printable(
+        f"{where}: {problem.what}".removeprefix(": ")
+    )
+    for title, text in (("evidence", problem.evidence), ("remedy", problem.remedy)):
+        if text:
+            yield f"{'':<28}{title}: {printable(text)}"
+
+
+COMMAND = Command("doctor", "find out why clients do not get through, and how to mend it", arguments, run)

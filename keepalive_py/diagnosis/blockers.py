@@ -1,0 +1,115 @@
+"""What certainly keeps this node from forwarding a service. Only this makes it give up an address. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted
+from keepalive_py.dataplane.interface import StepError
+from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
+from keepalive_py.net import Address, Family, family_of
+from keepalive_py.plan.steps import AddDestination, AddLocalAddress, AddService
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.problem import Problem, Severity
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
+    `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`."""
+
+    absent: str = ""
+    forwarding_off: frozenset[Family] = frozenset()
+    routed: tuple[Forwarding, ...] = TRANSLATED
+    refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)
+
+
+def translated_families(config: Config) -> set[Family]:
+    """Return the families that have NAT or FULLNAT."""
+    families = set()
+    for vs in config.virtual_servers:
+        for rs in vs.real_servers:
+            if rs.forwarding in TRANSLATED:
+                families.add(rs.endpoint.family)
+                if vs.group is None:  # only a group can have both
+                    break
+    return families
+
+
+def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[ServiceKey, dict[type, str]]:
+    """Return the refusals that leave the table without a service, without any of its servers, or without any
+    of its local addresses: their reason by the kind of step."""
+    result: dict[ServiceKey, dict[type, str]] = {}
+    for refusal in refusals:
+        match step := refusal.step:
+            case AddService(service) if service.key not in table:
+                key = service.key
+            case AddDestination(key) if key in table and not table[key].destinations:
+                pass
+            case AddLocalAddress(key) if key in table and not table[key].local_addresses:
+                pass
+            case _:
+                continue
+        result.setdefault(key, {}).setdefault(type(step), refusal.hint or f"`{step}` was refused")
+    return result
+
+
+def unforwarded(
+    service: Service, conditions: Conditions, is_local: Callable[[Address], bool]
+) -> list[Server]:
+    """Return the servers whose answers the kernel does not forward."""
+    if service.key.family not in conditions.forwarding_off:
+        return []
+    routed = (server for server in service.servers if server.forwarding in conditions.routed)
+    return [server for server in routed if not is_local(server.endpoint.address)]
+
+
+def forwarding_problem(service: Service) -> Problem:
+    name = dotted(FORWARDING[service.key.family])
+    what = "forwarding is off, so the answers of NAT and FULLNAT servers are dropped"
+    return Problem(
+        "forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", Severity.CRITICAL
+    )
+
+
+def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> str:
+    """Return why no server of a service can be reached, or "". `cut_off` is the result of `unforwarded`."""
+    refused = conditions.refusals.get(service.table_key, {})
+    if conditions.absent:
+        return conditions.absent
+    if cut_off and len(cut_off) == len(service.servers):
+        return f"{dotted(FORWARDING[service.key.family])} is 0"
+    if all(server.forwarding is Forwarding.FNAT for server in service.servers) and AddLocalAddress in refused:
+        return refused[AddLocalAddress]
+    return refused.get(AddService) or refused.get(AddDestination, "")
+
+
+def obstacles(
+    blockers: Iterable[tuple[ServiceKey, str]], managed: ManagedAddresses, absent: str
+) -> dict[Address, str]:
+    """Return the addresses of which every service has a blocker.
+
+    The addresses of a firewall mark are known only if a `vip` block names it. So a mark that works protects
+    all addresses of its family, and one that does not costs the others only if there is no dataplane."""
+    reasons: dict[Address, list[str]] = {}
+    marks: dict[Family, dict[int, str]] = {family: {} for family in Family}
+    for key, reason in blockers:
+        if key.endpoint is None:
+            marks[key.family][key.fwmark] = reason
+        else:
+            reasons.setdefault(key.endpoint.address, []).append(reason)
+    for vip in managed.vips:
+        known = marks[family_of(vip.address)]
+        for name in vip.services:
+            if name.protocol is None and name.fwmark in known:
+                reasons.setdefault(vip.address, []).append(known[name.fwmark])
+    for address in managed.named if absent else ():
+        if marks[family_of(address)]:
+            reasons.setdefault(address, [absent])
+    return {
+        address: texts[0]
+        for address, texts in reasons.items()
+        if all(texts) and all(marks[family_of(address)].values())
+    }

@@ -1,0 +1,284 @@
+"""Watch whether this node can serve: report what is cheap to see, and give up what cannot be forwarded."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from ipaddress import ip_address
+from itertools import islice
+from typing import Final, TypeVar
+
+from keepalive_py.component import Component
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.dataplane.writer import TableWriter
+from keepalive_py.diagnosis import blockers
+from keepalive_py.diagnosis.blockers import Conditions
+from keepalive_py.diagnosis.config_checks import repaired_settings
+from keepalive_py.diagnosis.half_open import MIN_STUCK, HalfOpenTracker, read_sample
+from keepalive_py.diagnosis.host import Host, is_forwarding_off
+from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
+from keepalive_py.diagnosis.report import problems_of
+from keepalive_py.diagnosis.services import ManagedAddresses, services_of
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import Address, Endpoint, Family, Protocol
+from keepalive_py.node.component import Node
+from keepalive_py.plan.fwmarks import FwmarkAllocation
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.sessions.model import Session, show_end
+from keepalive_py.system import log
+from keepalive_py.system.switch_interval import short_switch_interval
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["Diagnosis", "DiagnosisSource"]
+
+T = TypeVar("T")
+
+KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
+INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
+INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
+PAUSE_FACTOR: Final = 100  # a pause is at least so many times the processor time of the look before it
+# One inspection covers so many virtual servers, and of each so many addresses and real servers.
+BATCH_SIZE, MAX_ADDRESSES, MAX_SERVERS = 64, 16, 32
+MAX_NAMED: Final = 3  # servers in the text of a problem
+
+
+@dataclass(frozen=True, slots=True)
+class DiagnosisSource:
+    """The parts of the daemon. The callables return what belongs to the running configuration."""
+
+    writer: TableWriter
+    fwmarks: Callable[[], FwmarkAllocation]
+    diagnostics: Callable[[], tuple[Diagnostic, ...]]
+
+
+class Diagnosis(Component):
+    """Looks at the host only if there are virtual servers, and not for an explicit `--dataplane memory`."""
+
+    name = "diagnosis"
+
+    def __init__(self, source: DiagnosisSource, node: Node) -> None:
+        self._source = source
+        self._writer = source.writer
+        self._dataplane = source.writer.dataplane
+        self._node = node
+        self._config = Config()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._found: dict[str, list[Problem]] = {}  # by the look that found them
+        self._logged: dict[str, set[tuple[str, str]]] = {}
+        self._families: set[Family] = set()  # that need forwarding
+        self._conditions: Conditions | None = None
+        self._outage = ""  # why DPVS is known to be dead
+        self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
+        self._next_batch = 0
+        self._tracker = HalfOpenTracker()
+
+    async def configure(self, config: Config) -> None:
+        """Know the obstacles before the announcer and VRRP take addresses."""
+        await self.close(keep_table=True)
+        self._config, self._inspected, self._next_batch = config, {}, 0
+        settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
+        self._found = {"settings": settings, "connections": self._found.get("connections", [])}
+        is_kernel = self._dataplane.name in KERNEL_DATAPLANES
+        if not config.virtual_servers or not (is_kernel or self._dataplane.name == "dpvs" or self._missing):
+            self._found.pop("connections")
+            self._node.set_obstacles({})
+            return
+        self._families = blockers.translated_families(config) if is_kernel else set()
+        await self._guarded("forwarding", lambda: self._watch_forwarding(is_new=True))
+        self._repeat("forwarding", self._watch_forwarding, INTERVAL)
+        if self._dataplane.name == "dpvs":
+            self._repeat("DPVS", self._watch_dpvs, INTERVAL)
+        if is_kernel:
+            self._repeat("connections", self._watch_connections, INTERVAL)
+            self._repeat("network", self._inspect, INSPECTION_INTERVAL)
+
+    async def release(self, *, keep_table: bool) -> None:
+        await self.close(keep_table=keep_table)
+
+    async def close(self, *, keep_table: bool) -> None:
+        tasks, self._tasks = self._tasks, []
+        await cancel_and_wait(tasks)
+
+    def problems(self) -> Iterator[Problem]:
+        for problems in self._found.values():
+            yield from problems
+
+    @property
+    def _missing(self) -> str:
+        """Why the services are only kept in memory, although the operator did not ask for that."""
+        return str(getattr(self._dataplane, "stands_in_because", ""))
+
+    # ------------------------------------------------------------ the looks
+
+    def _repeat(self, subject: str, look: Callable[[], Awaitable[float]], interval: float) -> None:
+        """Run `look`, which returns the processor time that it took, from `interval` seconds on."""
+
+        async def run() -> None:
+            cost = 0.0
+            while True:
+                await asyncio.sleep(max(interval, PAUSE_FACTOR * cost))
+                cost = await self._guarded(subject, look)
+
+        self._tasks.append(asyncio.create_task(run(), name=f"diagnosis of {subject}"))
+
+    async def _guarded(self, subject: str, look: Callable[[], Awaitable[float]]) -> float:
+        """Report a look that fails. What it found before stays."""
+        with log.guard(self.name):
+            try:
+                cost = await look()
+            except (KeepaliveError, OSError) as error:
+                what = f"cannot examine the {subject} of this node"
+                self._set_problems(
+                    f"{subject} error", [Problem("diagnosis_failed", what, evidence=str(error))]
+                )
+            else:
+                self._set_problems(f"{subject} error", [])
+                return cost
+        return 0.0
+
+    async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
+        def timed() -> tuple[T, float]:
+            began = time.thread_time()
+            return work(), time.thread_time() - began
+
+        with short_switch_interval():
+            return await asyncio.to_thread(run_in, self._config.global_defs.net_namespace_ipvs, timed)
+
+    def _set_problems(self, subject: str, problems: list[Problem]) -> None:
+        self._found[subject] = problems
+        before = self._logged.get(subject, set())
+        self._logged[subject] = {(problem.kind, problem.what) for problem in problems}
+        for problem in problems:
+            if (problem.kind, problem.what) not in before:
+                log.warning(f"Problem: {problem}" + (f"; remedy: {problem.remedy}" if problem.remedy else ""))
+
+    async def _watch_forwarding(self, *, is_new: bool = False) -> float:
+        """Update the obstacles. This never pauses for longer: the other nodes wait for it."""
+        off = frozenset[Family]()
+        if self._families:
+            off, _ = await self._in_thread(lambda: frozenset(filter(is_forwarding_off, self._families)))
+        refused = self._writer.step_error_log.logged.values()
+        conditions = Conditions(
+            absent=self._outage or ("there is no dataplane" if self._missing else ""),
+            forwarding_off=off,
+            refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
+        )
+        before = self._conditions
+        if conditions == before and not is_new:
+            return 0.0
+        problems, obstacles = list[Problem](), dict[Address, str]()
+        if conditions != Conditions():
+            config, marks = self._config, self._source.fwmarks()
+            (problems, obstacles), _ = await self._in_thread(
+                lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
+            )
+        if self._missing:
+            what, remedy = (
+                "no traffic is balanced",
+                "load the module ip_vs or nf_tables, and restart the daemon",
+            )
+            problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
+        if before is not None and before.forwarding_off - off and conditions.refusals:
+            self._writer.schedule_read()  # local addresses were refused meanwhile
+        self._conditions = conditions
+        self._set_problems("forwarding", problems)
+        self._node.set_obstacles(obstacles)
+        return 0.0
+
+    async def _watch_dpvs(self) -> float:
+        """An agent that does not answer proves nothing: DPVS forwards without it."""
+        problems = []
+        try:
+            is_dead = await self._dataplane.is_dead()  # type: ignore[attr-defined]
+        except KeepaliveError as error:
+            what, remedy = "the state of DPVS is unknown", "start dpvs-agent"
+            problems.append(Problem("dpvs_unknown", what, "", str(error), remedy, Severity.CRITICAL))
+            is_dead = bool(self._outage)
+        if is_dead:
+            evidence = "its agent cannot reach it"
+            problems.append(
+                Problem("no_dataplane", "DPVS is dead", "", evidence, "start DPVS", Severity.CRITICAL)
+            )
+        elif self._found.get("DPVS") and not problems:
+            self._writer.force_repair()  # a new DPVS has an empty table
+            await self._writer.wait_synced()
+        self._outage = "DPVS is dead" if is_dead else ""
+        self._set_problems("DPVS", problems)
+        return 0.0
+
+    async def _inspect(self) -> float:
+        config, start = self._config, self._next_batch
+        self._inspected[start], cost = await self._in_thread(
+            lambda: _inspect(config, start, self._dataplane.name)
+        )
+        self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
+        self._set_problems("network", merged(each for batch in self._inspected.values() for each in batch))
+        return cost
+
+    async def _watch_connections(self) -> float:
+        _, cost = await self._in_thread(lambda: self._tracker.update(read_sample(self._dataplane.name)))
+        stuck: dict[tuple[bytes, int], list[Session]] = {}
+        for session in self._tracker.stuck:
+            stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
+        problems = (
+            _half_open_problem(key, sessions)
+            for (address, port), sessions in stuck.items()
+            if len(sessions) >= MIN_STUCK and self._is_ours(key := _tcp_key(address, port), sessions[0])
+        )
+        self._set_problems("connections", merged(problems))
+        return cost
+
+    def _is_ours(self, key: ServiceKey, session: Session) -> bool:
+        mirror, server = self._writer.mirror, ip_address(session.server)
+        if key in mirror.owned or _tcp_key(session.virtual, 0) in mirror.owned:
+            return True
+        by_mark = (mirror.entries.get(each) for each in mirror.owned if each.endpoint is None)
+        return any(end.address == server for entry in by_mark if entry for end in entry.destinations)
+
+
+def _find_obstacles(
+    config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
+) -> tuple[list[Problem], dict[Address, str]]:
+    problems, reasons = [], []
+    if conditions.forwarding_off:
+        conditions = replace(conditions, routed=routed_methods(dataplane))
+    with contextlib.closing(Host()) as host:
+        own = {each.ip for _, each in host.addresses} if conditions.forwarding_off else set()
+    for service in services_of(config, config.virtual_servers, marks):
+        cut_off = blockers.unforwarded(service, conditions, lambda each: each in own or each.is_loopback)
+        if cut_off:
+            problems.append(blockers.forwarding_problem(service))
+        reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
+    return merged(problems), blockers.obstacles(reasons, ManagedAddresses(config), conditions.absent)
+
+
+def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:
+    with contextlib.closing(NodeChecks(config, dataplane)) as checks:
+        return merged(
+            problem
+            for vs in config.virtual_servers[start : start + BATCH_SIZE]
+            for service in islice(services_of(config, [vs]), MAX_ADDRESSES)
+            for problem in problems_of(
+                checks.examine(replace(service, servers=service.servers[:MAX_SERVERS]))
+            )
+        )
+
+
+def _tcp_key(address: bytes, port: int) -> ServiceKey:
+    endpoint = Endpoint(ip_address(address), port)
+    return ServiceKey(endpoint.family, Protocol.TCP, endpoint)
+
+
+def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:
+    servers = sorted({show_end(session.server, session.server_port) for session in stuck})
+    names = ", ".join(servers[:MAX_NAMED]) + (" and others" if len(servers) > MAX_NAMED else "")
+    evidence = (
+        f"{len(stuck)} connections to {names} wait for their handshake, and no newer one has completed it"
+    )
+    return Problem("half_open", "connections stay half open", str(key), evidence, "keepalive-ctl doctor")

@@ -1,0 +1,78 @@
+"""Settings that are accepted, but keep clients from a service. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from keepalive_py.config.language.diagnostics import Diagnostic, Span
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.vrrp_consistency import is_strict, priority_of
+from keepalive_py.diagnosis.services import Service
+from keepalive_py.net import Address
+from keepalive_py.problem import Problem, Severity
+
+OWNER: Final = 255  # the priority of the owner of the addresses, which always accepts packets
+# By the code of a diagnostic and the start of its summary: kind, what is wrong, remedy.
+REPAIRS: Final = {
+    ("default-used", "no protocol"): (
+        "protocol_missing",
+        "the virtual server has no `protocol`, so it serves UDP and refuses TCP",
+        "add `protocol TCP` or `protocol UDP`",
+    ),
+    ("ports-differ", ""): (
+        "port_not_mapped",
+        "DR and TUN cannot change the port, so a server gets packets for another port than configured",
+        "let the server listen on the port of the virtual server, or use NAT or FNAT",
+    ),
+    ("no-local-addresses", ""): (
+        "no_local_addresses",
+        "FNAT has no local addresses, so the servers answer past this node",
+        "name a local_address_group of the service's family with `laddr_group_name`",
+    ),
+}
+
+
+def repaired_settings(diagnostics: Iterable[Diagnostic]) -> Iterator[tuple[Span | None, Problem]]:
+    """Yield the diagnostics of the parser that change where packets go, each with its place."""
+    for diagnostic in (each for one in diagnostics for each in one.omitted or (one,)):
+        for (code, start), (kind, what, remedy) in REPAIRS.items():
+            if diagnostic.code == code and diagnostic.summary.startswith(start):
+                span = diagnostic.subject or diagnostic.context
+                where = "" if span is None else f"{span.file}:{span.line}"
+                yield span, Problem(kind, what, where, diagnostic.summary, remedy)
+
+
+def virtual_server_at(config: Config, span: Span | None) -> VirtualServer | None:
+    """Return the last virtual server that begins at or before a place."""
+    before = [
+        (vs.where.line, index)
+        for index, vs in enumerate(config.virtual_servers)
+        if span is not None
+        and vs.where is not None
+        and vs.where.file == span.file
+        and vs.where.line <= span.line
+    ]
+    return config.virtual_servers[max(before)[1]] if before else None
+
+
+def dropped_by_vrrp(config: Config) -> dict[Address, tuple[str, str]]:
+    """Return the addresses to which a VRRP master accepts no packets, with the instance and the keyword."""
+    dropped = {}
+    for name, instance in config.vrrp_instances.items():
+        strict = "strict_mode" if instance.strict_mode else "vrrp_strict"
+        word = strict if is_strict(instance, config.global_defs) else "" if instance.accept else "no_accept"
+        if word and priority_of(instance) != OWNER:
+            dropped.update({line.address: (name, word) for line in instance.virtual_addresses})
+    return dropped
+
+
+def vrrp_problem(service: Service, instance: str, word: str) -> Problem:
+    return Problem(
+        "vrrp_no_accept",
+        "VRRP drops the packets to the virtual address before IPVS sees them",
+        str(service.key),
+        f"vrrp_instance {instance} has {service.address}, and `{word}` applies to it",
+        f"remove `{word}`, and reload",
+        Severity.CRITICAL,
+    )

@@ -1,0 +1,286 @@
+"""Follow a connection through this node, step by step."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from keepalive_py.config.blocks.toa import Toa
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of, choose, in_use
+from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
+from keepalive_py.dataplane.fwmark import FwmarkDataplane
+from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
+from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.diagnosis import blockers, mtu
+from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
+from keepalive_py.diagnosis.half_open import (
+    HALF_OPEN,
+    MIN_STUCK,
+    HalfOpenTracker,
+    Target,
+    read_sample,
+    target_of,
+)
+from keepalive_py.diagnosis.host import is_forwarding_off
+from keepalive_py.diagnosis.node_checks import NodeChecks
+from keepalive_py.diagnosis.path_checks import Path
+from keepalive_py.diagnosis.prober import Prober
+from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
+from keepalive_py.diagnosis.services import Server, Service, services_of
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.model import Session
+
+MAX_PROBED: Final = 128  # real servers of one run
+SAMPLE_GAP: Final = 1.0  # s after which a handshake counts as stuck
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DaemonView:
+    """What a running daemon says. `toa_trouble` None: it does not insert client addresses."""
+
+    dataplane: str
+    problems: Sequence[Problem] = ()
+    toa_trouble: str | None = None
+
+
+@dataclass(slots=True)
+class Examination:
+    """`gaps`: why steps that matter could not be examined."""
+
+    reports: list[Report] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+
+
+class Doctor:
+    """Examines in the network namespace of the calling thread. `timeout` is the time for an answer, in
+    seconds; a run waits for it twice at most."""
+
+    def __init__(
+        self, config: Config, diagnostics: Sequence[Diagnostic], daemon: DaemonView | None, timeout: float
+    ) -> None:
+        self._config = config
+        self._daemon = daemon
+        self._timeout = timeout
+        self._dataplane = daemon.dataplane if daemon else DPVS if agent_of(config) else in_use()
+        self._settings = [
+            (virtual_server_at(config, at), each) for at, each in repaired_settings(diagnostics)
+        ]
+        self._table: Table | None = None
+        self._counters: dict[ServiceKey, ServiceCounters] = {}
+        self._result = Examination()
+
+    def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
+        """`only` selects among the addresses of groups; port 0 is any. Raises KeepaliveError, OSError."""
+        has_tunnels = any(rs.forwarding is Forwarding.TUN for vs in virtual_servers for rs in vs.real_servers)
+        try:
+            asyncio.run(self._read_table(with_counters=has_tunnels))
+        except (KeepaliveError, OSError) as error:
+            self._result.gaps.append(f"cannot read the table: {error}")
+        has_marks = self._dataplane == IPVS and FwmarkSettings.of(self._config.global_defs) is not None
+        marks = allocate(self._config, NO_MARKS, self._table or {}) if has_marks else NO_MARKS
+        examined = [
+            (service, Report(str(service.key), [*self._configuration(service), self._in_table(service)]))
+            for service in services_of(self._config, virtual_servers, marks)
+            if only is None or service.is_at(only)
+        ]
+        if self._dataplane in (IPVS, NFTABLES):
+            with contextlib.closing(NodeChecks(self._config, self._dataplane)) as checks:
+                self._examine_kernel(checks, examined)
+        else:
+            self._result.gaps.append(
+                f"the packets of the dataplane {self._dataplane} do not pass this kernel"
+            )
+        for service, report in examined:
+            report.findings.append(self._client_address(service))
+            self._result.reports.append(report)
+        return self._result
+
+    # ------------------------------------------------------------ the node
+
+    async def _read_table(self, *, with_counters: bool) -> None:
+        """Read without the layer of FULLNAT, which sets what it needs, and without loading a module."""
+        dataplane: Dataplane
+        if self._dataplane in (DPVS, NFTABLES):
+            dataplane = await choose(
+                self._dataplane, warn=self._result.gaps.append, agent=agent_of(self._config)
+            )
+        elif self._dataplane == IPVS and (thread_net() / "ip_vs").exists():
+            dataplane = IpvsDataplane()
+            await dataplane.open()
+            if settings := FwmarkSettings.of(self._config.global_defs):
+                dataplane = FwmarkDataplane(dataplane, settings)
+                await dataplane.open()
+        else:
+            self._table = {} if self._dataplane == IPVS else None
+            return
+        try:
+            self._table = await dataplane.read()
+            self._counters = await dataplane.counters() if with_counters else {}
+        finally:
+            await dataplane.close()
+
+    def _configuration(self, service: Service) -> list[Finding]:
+        found = [failed(Step.CONFIGURATION, problem) for vs, problem in self._settings if vs is service.vs]
+        methods = sorted({server.forwarding.value for server in service.servers})
+        return found or [
+            passed(Step.CONFIGURATION, f"{', '.join(methods)}, real servers: {len(service.servers)}")
+        ]
+
+    def _in_table(self, service: Service) -> Finding:
+        if self._table is None:
+            return untested(Step.TABLE, "it cannot be read")
+        entry, where = self._table.get(service.table_key), str(service.key)
+        serving = sum(bool(each.weight) for each in entry.destinations.values()) if entry else 0
+        if serving:
+            return passed(Step.TABLE, f"servers that get connections in {self._dataplane}: {serving}")
+        for problem in self._daemon.problems if self._daemon else ():
+            if problem.kind == "step_refused" and problem.where.partition(" and ")[0] == where:
+                return failed(Step.TABLE, problem)
+        if entry is not None:
+            what, evidence = "no server gets connections", "all are down, drained or have weight 0"
+            problem = Problem("no_server", what, where, evidence, "keepalive-ctl servers", Severity.CRITICAL)
+            return failed(Step.TABLE, problem)
+        evidence = f"{self._dataplane} does not have it" + ("" if self._daemon else ", and no daemon answers")
+        remedy = "keepalive-ctl reload" if self._daemon else "systemctl start keepalive-py"
+        what = "the service is not in the table"
+        return failed(Step.TABLE, Problem("not_in_table", what, where, evidence, remedy, Severity.CRITICAL))
+
+    def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
+        off = frozenset(filter(is_forwarding_off, Family))
+        conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed)
+        paths: list[tuple[Report, list[Path]]] = []
+        budget = MAX_PROBED
+        for service, report in examined:
+            report.findings += [*checks.examine(service), self._forwarding(checks, service, conditions)]
+            if len(service.servers) > budget:
+                note = f"one run probes {MAX_PROBED} real servers: name the service"
+                report.findings.append(untested(Step.SERVER, note))
+            paths.append((report, list(self._paths(checks, service, service.servers[:budget]))))
+            budget -= min(budget, len(service.servers))
+        try:
+            prober = Prober()
+        except OSError as error:
+            self._result.gaps.append(f"cannot send probes: {error.strerror}; run this as root")
+            return
+        with contextlib.closing(prober):
+            self._probe(checks, prober, paths)
+
+    def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
+        if blockers.unforwarded(service, conditions, checks.host.is_local):
+            return failed(Step.FORWARDING, blockers.forwarding_problem(service))
+        is_installed = checks.has_ipvs and service.table_key in (self._table or {})
+        if (
+            is_installed
+            and service.local
+            and Forwarding.FNAT in conditions.routed
+            and read_sysctl(CONNTRACK) == "0"
+        ):
+            what, setting = "FULLNAT cannot set the source address", "net.ipv4.vs.conntrack"
+            problem = Problem(
+                "conntrack_off", what, str(service.key), f"{setting}=0", f"sysctl -w {setting}=1"
+            )
+            return failed(Step.FORWARDING, replace(problem, severity=Severity.CRITICAL))
+        return passed(
+            Step.FORWARDING, "not needed" if service.key.family in conditions.forwarding_off else "on"
+        )
+
+    def _client_address(self, service: Service) -> Finding:
+        if all(server.forwarding is not Forwarding.FNAT for server in service.servers):
+            return passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
+        if self._dataplane == DPVS:
+            return untested(Step.CLIENT_ADDRESS, "DPVS sends it")
+        if not any(isinstance(each, Toa) and each.insert for each in self._config.extensions.get("toa", ())):
+            return passed(
+                Step.CLIENT_ADDRESS, "the servers see the local addresses; there is no `toa { insert }`"
+            )
+        if self._daemon is None:
+            return untested(Step.CLIENT_ADDRESS, "only the daemon knows whether it is inserted")
+        if self._daemon.toa_trouble == "":
+            return passed(Step.CLIENT_ADDRESS, "it is sent as TCP option")
+        what, evidence = "the servers do not get the client's address", self._daemon.toa_trouble or ""
+        remedy = "correct the block `toa { insert }`; the log has details"
+        return failed(
+            Step.CLIENT_ADDRESS, Problem("toa_not_inserted", what, str(service.key), evidence, remedy)
+        )
+
+    # ------------------------------------------------------------ the servers
+
+    def _paths(self, checks: NodeChecks, service: Service, servers: Sequence[Server]) -> Iterator[Path]:
+        """The failure of a server is only a warning if others get its connections."""
+        entry = (self._table or {}).get(service.table_key)
+        serving = {end.address for end, each in entry.destinations.items() if each.weight} if entry else set()
+        for server in servers:
+            route = checks.host.route(server.endpoint.address)
+            if route is not None and not (server.forwarding is Forwarding.DR and route.gateway):
+                is_spared = serving and server.endpoint.address not in serving
+                yield Path(
+                    checks, service, server, route, Severity.WARNING if is_spared else Severity.CRITICAL
+                )
+
+    def _probe(
+        self, checks: NodeChecks, prober: Prober, services: Sequence[tuple[Report, list[Path]]]
+    ) -> None:
+        paths = [path for _, of_service in services for path in of_service]
+        tracker, first = HalfOpenTracker(), self._sample()
+        tracker.update(first, is_baseline=True)
+        began = time.monotonic()
+        prober.run((path.direct for path in paths), self._timeout)
+        neighbours = checks.host.neighbours()
+        for path in paths:
+            path.plan(prober, neighbours)
+        questions = [path.question for path in paths if path.question]
+        prober.run((probe for path in paths for probe in path.probes), self._timeout, questions)
+        has_tunnels = any(path.method is Forwarding.TUN for path in paths)
+        if any(has_tunnels or session.state in HALF_OPEN for session in first):
+            prober.listen(began + SAMPLE_GAP - time.monotonic())
+        last = self._sample()
+        tracker.update(last)
+        for report, of_service in services:
+            for path in of_service:
+                report.findings += path.findings(prober)
+            if of_service and not report.has_failed:  # which would explain any connection that is stuck
+                report.findings += self._connections(prober, of_service, tracker, last)
+            report.weigh()
+
+    def _sample(self) -> list[Session]:
+        try:
+            return read_sample(self._dataplane) if self._table else []
+        except (KeepaliveError, OSError) as error:
+            self._result.gaps.append(f"cannot read the connections: {error}")
+            return []
+
+    def _connections(
+        self, prober: Prober, paths: Sequence[Path], tracker: HalfOpenTracker, sample: Sequence[Session]
+    ) -> Iterator[Finding]:
+        stuck = [[each for each in tracker.stuck if _is_of(path, target_of(each))] for path in paths]
+        for path, own in zip(paths, stuck, strict=True):
+            completed = sum(count for target, count in tracker.completed.items() if _is_of(path, target))
+            if finding := path.way_back(prober, own, completed, sum(map(len, stuck)) >= MIN_STUCK):
+                yield finding
+            if path.method is Forwarding.TUN and not path.route.is_local:
+                states = [each.state for each in sample if _is_of(path, target_of(each))]
+                counters = self._counters.get(path.service.table_key)
+                is_stalled = 2 * states.count("ESTABLISHED") > len(states)
+                yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
+
+
+def _is_of(path: Path, target: Target) -> bool:
+    """Return whether TCP connections between these ends belong to a path."""
+    key, server = path.service.key, path.server.endpoint
+    if target[2] != server.address.packed or server.port not in (0, target[3]):
+        return False
+    if key.endpoint is None:
+        return True
+    is_address = target[0] == key.endpoint.address.packed and key.endpoint.port in (0, target[1])
+    return is_address and key.protocol is Protocol.TCP

@@ -1,0 +1,337 @@
+"""What the rules of nf_tables do with a packet of which only a part is known. Pure.
+
+A rule whose match depends on something unknown, such as the client's address or a rate, is followed both
+ways. A packet counts as dropped only if every way drops it.
+
+Standards: linux/netfilter/nf_tables.h; xt_tcpudp.h, xt_multiport.h and xt_conntrack.h for iptables-nft.
+"""
+
+from __future__ import annotations
+
+import enum
+import operator
+import struct
+import sys
+import typing
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.kernel.codecs.nftables import NFPROTO, attributes, text_of
+from keepalive_py.net import Address, Family, Protocol
+
+Fields = Mapping[int, bytes]
+Bytes = list[int | None]  # None: unknown
+
+DROP, ACCEPT, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, -1, -2, -3, -4, -5
+INVALID, ESTABLISHED, NEW = 1, 2, 8  # states of conntrack, as bits
+XT_NAT_STATES: Final = 0xC0
+COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
+HARMLESS: Final = frozenset(("counter", "log", "last", "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS"))
+# These may take a packet elsewhere, or change what later rules see.
+DIVERTING: Final = frozenset(
+    ("nat", "masq", "redir", "queue", "synproxy", "tproxy", "fwd", "objref", "target")
+)
+REGISTER_BYTES: Final = 64
+
+
+class Hook(enum.IntEnum):
+    PREROUTING = 0
+    INPUT = 1
+    FORWARD = 2
+    OUTPUT = 3
+    POSTROUTING = 4
+
+
+class Table(NamedTuple):
+    family: int
+    name: str
+
+
+class BaseChain(NamedTuple):
+    table: Table
+    name: str
+    hook: int
+    priority: int
+    policy: int
+
+
+class Rule(NamedTuple):
+    handle: int
+    expressions: Sequence[tuple[str, Fields]]
+
+
+class Verdict(NamedTuple):
+    code: int
+    chain: str = ""
+
+
+class Set(NamedTuple):
+    """`elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
+    intervals of a set that has them."""
+
+    key_length: int
+    elements: Mapping[bytes, Verdict | None]
+    bounds: Sequence[tuple[bytes, bool]] = ()
+
+
+class Ruleset(typing.Protocol):
+    def base_chains(self) -> Sequence[BaseChain]:
+        """Return the filter chains of other programs."""
+
+    def rules(self, table: Table, chain: str) -> Sequence[Rule]:
+        """Return the rules of a chain in order."""
+
+    def set(self, table: Table, name: str) -> Set | None:
+        """Return a set, or None if its content is not known."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Packet:
+    """None, and 0 for a port, is unknown. Interfaces are index and name."""
+
+    family: Family
+    protocol: Protocol | None = None
+    source: Address | None = None
+    source_port: int = 0
+    target: Address | None = None
+    target_port: int = 0
+    tcp_flags: int | None = None
+    state: int | None = None
+    incoming: tuple[int, str] | None = None
+    outgoing: tuple[int, str] | None = None
+
+    def header(self, base: int) -> Bytes:
+        """Return the network header (1) or the transport header (2)."""
+        known: list[tuple[int, bytes]] = []
+        if base == 1:
+            protocol, source, target = (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
+            known += [(protocol, bytes([self.protocol]))] if self.protocol else []
+            known += [(at, end.packed) for at, end in ((source, self.source), (target, self.target)) if end]
+        elif base == 2:
+            known += [
+                (at, port.to_bytes(2)) for at, port in ((0, self.source_port), (2, self.target_port)) if port
+            ]
+            known += (
+                [(13, bytes([self.tcp_flags]))] if self.protocol is Protocol.TCP and self.tcp_flags else []
+            )
+        header: Bytes = [None] * REGISTER_BYTES
+        for offset, value in known:
+            header[offset : offset + len(value)] = value
+        return header
+
+    def meta(self, key: int) -> bytes | None:
+        link = self.incoming if key in (4, 6) else self.outgoing
+        if key in (4, 5) and link:
+            return link[0].to_bytes(4, sys.byteorder)
+        if key in (6, 7) and link:
+            return link[1].encode().ljust(16, b"\0")
+        if key == 15:
+            return bytes([NFPROTO[self.family], 0, 0, 0])
+        return bytes([self.protocol, 0, 0, 0]) if key == 16 and self.protocol else None
+
+
+class Drop(NamedTuple):
+    """The base chain that drops a packet, and the rule that does it, or "" for its policy."""
+
+    base: BaseChain
+    rule: str
+
+
+def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
+    """Return what certainly drops a packet at a hook, of the chains with a priority below `before`."""
+    for base in ruleset.base_chains():
+        if base.hook == hook and base.priority < before and base.table.family in (1, NFPROTO[packet.family]):
+            ways = _Walk(ruleset, base.table, packet).chain(base.name)
+            if not ways.may_accept and (base.policy == DROP or not ways.may_return):
+                return Drop(base, "" if ways.may_return else ways.rule)
+    return None
+
+
+def decode_verdict(data: bytes) -> Verdict | None:
+    if (raw := dict(attributes(data)).get(2)) is None:
+        return None
+    fields = dict(attributes(raw))
+    return Verdict(int.from_bytes(fields[1], signed=True), text_of(fields.get(2, b"")))
+
+
+class _Ways(NamedTuple):
+    """How a packet can leave a chain, other than by a drop. `rule` is the last that can drop it."""
+
+    may_accept: bool = False
+    may_return: bool = False
+    rule: str = ""
+
+
+class _Walk:
+    def __init__(self, ruleset: Ruleset, table: Table, packet: Packet) -> None:
+        self._ruleset, self._table, self._packet = ruleset, table, packet
+        self._headers = {base: packet.header(base) for base in (1, 2)}
+        self._known: dict[str, _Ways] = {}
+        self._registers: Bytes = []
+
+    def chain(self, name: str) -> _Ways:
+        if name not in self._known:
+            self._known[name] = _Ways(may_accept=True)  # ends a loop, which a change while reading can make
+            self._known[name] = self._follow(name)
+        return self._known[name]
+
+    def _follow(self, name: str) -> _Ways:
+        may_return, dropper = False, ""
+        for rule in self._ruleset.rules(self._table, name):
+            verdict, is_certain = self._run(rule)
+            if verdict.code in (CONTINUE, BREAK):
+                continue
+            if verdict.code in (JUMP, GOTO):
+                ways = self.chain(verdict.chain)
+            elif verdict.code == DROP:
+                ways = _Ways(rule=f"the rule with handle {rule.handle} in chain {name}")
+            else:
+                ways = _Ways(may_accept=verdict.code != RETURN, may_return=True)
+            if ways.may_accept:
+                return ways
+            dropper = ways.rule or dropper
+            if verdict.code == JUMP and ways.may_return:
+                continue
+            may_return |= ways.may_return
+            if is_certain:
+                return _Ways(may_return=may_return, rule=dropper)
+        return _Ways(may_return=True, rule=dropper)
+
+    def _run(self, rule: Rule) -> tuple[Verdict, bool]:
+        """Return the verdict that a rule can give, and whether it certainly does."""
+        self._registers, is_certain = [None] * REGISTER_BYTES, True
+        for name, fields in rule.expressions:
+            result = self._execute(name, fields)
+            if isinstance(result, Verdict):
+                return result, is_certain
+            if result is False:
+                break
+            is_certain &= result is not None
+        return Verdict(CONTINUE), is_certain
+
+    def _execute(self, name: str, fields: Fields) -> Verdict | bool | None:
+        """Return a verdict, or whether the rule goes on; None if that is unknown."""
+        target = text_of(fields.get(1, b"")) if name == "target" else name
+        if target in ("reject", "REJECT"):
+            return Verdict(DROP)
+        if target in HARMLESS:
+            return True
+        if name in DIVERTING or (name == "payload" and 1 not in fields):
+            return Verdict(ACCEPT)
+        if name in ("payload", "meta", "ct", "bitwise"):
+            self._load(name, fields)
+            return True
+        if name == "immediate" and (verdict := decode_verdict(fields[2])):
+            return verdict
+        if name == "cmp":
+            return self._compare(fields[1], _number(fields, 2), _value(fields[3]))
+        if name == "range":
+            low, high = (self._compare(fields[1], op, _value(fields[at])) for op, at in ((5, 3), (3, 4)))
+            return None if low is None or high is None else (low and high) != bool(_number(fields, 2))
+        if name == "lookup":
+            return self._look_up(fields)
+        if name == "match":
+            return _match(text_of(fields[1]), _number(fields, 2), fields[3], self._packet)
+        self._registers = [None] * REGISTER_BYTES
+        return None
+
+    def _load(self, name: str, fields: Fields) -> None:
+        value: Sequence[int | None] | None
+        register = fields.get(2 if name == "bitwise" else 1)
+        if register is None:  # a statement that sets a mark or the like
+            return
+        if name == "payload":
+            offset, length = _number(fields, 3), _number(fields, 4)
+            known = self._headers.get(_number(fields, 2), [])[offset : offset + length]
+            value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
+        elif name == "meta":
+            value = self._packet.meta(_number(fields, 2))
+        elif name == "ct":
+            state = None if _number(fields, 2) else self._packet.state
+            value = None if state is None else state.to_bytes(4, sys.byteorder)
+        elif _number(fields, 6):  # a shift, or an operation with a second register
+            value = None
+        else:
+            masks, flips = _value(fields[4]), _value(fields[5])
+            value = [
+                flip if not mask else None if byte is None else byte & mask ^ flip
+                for byte, mask, flip in zip(self._read(fields[1], len(masks)), masks, flips, strict=False)
+            ]
+        start = _offset(register)
+        value = [None] * (REGISTER_BYTES - start) if value is None else value
+        self._registers[start : start + len(value)] = value
+
+    def _read(self, register: bytes, length: int) -> Bytes:
+        return self._registers[_offset(register) : _offset(register) + length]
+
+    def _compare(self, register: bytes, operation: int, value: bytes) -> bool | None:
+        held = self._read(register, len(value))
+        known = bytes(byte for byte in held if byte is not None)
+        return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
+
+    def _look_up(self, fields: Fields) -> Verdict | bool | None:
+        is_verdict_map, is_map = fields.get(3) == bytes(4), 3 in fields
+        # A set of blocked clients can be large, and is not read for an unknown address.
+        is_unknown = None in self._read(fields[2], 1) or (is_map and not is_verdict_map)
+        found = None if is_unknown else self._ruleset.set(self._table, text_of(fields[1]))
+        key = bytes(
+            byte for byte in self._read(fields[2], found.key_length if found else 0) if byte is not None
+        )
+        if found is None or len(key) < found.key_length:
+            self._registers = [None] * REGISTER_BYTES
+            return Verdict(ACCEPT) if is_verdict_map else None
+        if found.bounds:
+            key, is_member = next((each for each in reversed(found.bounds) if each[0] <= key), (b"", False))
+        else:
+            is_member = key in found.elements
+        if is_verdict_map and is_member:
+            return found.elements[key]
+        return is_member != bool(_number(fields, 5) & 1)
+
+
+def _match(name: str, revision: int, info: bytes, packet: Packet) -> bool | None:
+    """Evaluate an extension of iptables."""
+    if name == "comment":
+        return True
+    tests: list[bool | None] = [None]
+    if name in ("tcp", "udp"):
+        ports, inverted = struct.unpack_from("=4H", info), info[11 if name == "tcp" else 8]
+        tests = [
+            _in_ranges(packet.source_port, [(ports[0], ports[1])], inverted & 1),
+            _in_ranges(packet.target_port, [(ports[2], ports[3])], inverted & 2),
+        ]
+        if name == "tcp":
+            flags = packet.tcp_flags
+            tests += [
+                None if flags is None or info[8] else (flags & info[9] == info[10]) != bool(inverted & 4)
+            ]
+    elif (name, revision) == ("multiport", 1) and info[0] < 2:
+        ports = struct.unpack_from("=15H", info, 2)
+        ranges = [(ports[at], ports[at + info[32 + at]]) for at in range(info[1])]
+        tests = [_in_ranges(packet.target_port if info[0] else packet.source_port, ranges, info[47])]
+    elif name == "conntrack" and revision >= 2 and packet.state is not None:
+        matched, inverted, states = struct.unpack_from("=3H", info, 146)
+        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state
+            tests = [bool(states & packet.state) != bool(inverted & 1)]
+    return False if False in tests else None if None in tests else True
+
+
+def _in_ranges(port: int, ranges: Sequence[tuple[int, int]], inverted: int) -> bool | None:
+    if not port and (0, 0xFFFF) not in ranges:
+        return None
+    return any(first <= port <= last for first, last in ranges) != bool(inverted)
+
+
+def _number(fields: Fields, kind: int) -> int:
+    return int.from_bytes(fields.get(kind, b""))
+
+
+def _value(data: bytes) -> bytes:
+    return dict(attributes(data))[1]
+
+
+def _offset(register: bytes) -> int:
+    """Registers 1 to 4 have 16 bytes; those from 8 are the same memory in pieces of 4."""
+    number = int.from_bytes(register)
+    return (number - 1) * 16 if number < 8 else (number - 8) * 4

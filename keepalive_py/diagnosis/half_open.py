@@ -1,0 +1,77 @@
+"""Find connections that never complete their handshake, in a sample of the kernel's table.
+
+The kernel lists connections in the order of their hash, so the first ones are a fair sample, and nearly the
+same one at the next reading.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from keepalive_py.kernel.codecs import conntrack
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Protocol
+from keepalive_py.sessions import kernel, proc
+from keepalive_py.sessions.model import Session
+
+SAMPLE_SIZE: Final = 2000  # entries
+HALF_OPEN: Final = frozenset(("SYN_RECV", "SYN_SENT", "SYNACK"))
+MIN_STUCK: Final = 2  # connections; one may be a stray packet
+
+Connection = tuple[object, ...]
+Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, with their ports
+
+
+def read_sample(dataplane: str) -> list[Session]:
+    """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
+    if dataplane == "ipvs":
+        with (thread_net() / kernel.CONNECTIONS).open() as lines:
+            sessions = list(proc.parse(islice(lines, SAMPLE_SIZE)))
+    else:
+        sessions = []
+        with contextlib.closing(kernel.entries()) as entries:  # type: ignore[type-var]
+            for view in islice(entries, SAMPLE_SIZE):
+                if flow := conntrack.decode(view, 0):
+                    sessions.append(
+                        Session(*flow, *conntrack.decode_state(view, 0, len(view), flow.protocol))
+                    )
+    # An entry without the client's port is a template of persistence.
+    return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
+
+
+def target_of(session: Session) -> Target:
+    return session.virtual, session.virtual_port, session.server, session.server_port
+
+
+class HalfOpenTracker:
+    """Compares samples that are at least a second apart.
+
+    `stuck` are the connections that were half open in the last two, and since whose start their server has
+    completed none. `completed` counts the others of the last sample."""
+
+    def __init__(self) -> None:
+        self.stuck: list[Session] = []
+        self.completed = Counter[Target]()
+        self._was_half_open: dict[Connection, bool] = {}
+        self._excused: set[Connection] = set()
+
+    def update(self, sample: Iterable[Session], *, is_baseline: bool = False) -> None:
+        """`is_baseline`: the age of the completed connections in this sample is unknown."""
+        sessions, before = {session[:5]: session for session in sample}, self._was_half_open
+        half_open = {name: each for name, each in sessions.items() if each.state in HALF_OPEN}
+        others = {name: target_of(each) for name, each in sessions.items() if name not in half_open}
+        working = (
+            set() if is_baseline else {target for name, target in others.items() if before.get(name, True)}
+        )
+        self._excused = {
+            name for name, each in half_open.items() if name in self._excused or target_of(each) in working
+        }
+        self.stuck = [
+            each for name, each in half_open.items() if before.get(name) and name not in self._excused
+        ]
+        self.completed = Counter(others.values())
+        self._was_half_open = {name: name in half_open for name in sessions}

@@ -1,0 +1,251 @@
+"""What the kernel of this node shows about a service, without a packet being sent."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
+from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
+from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
+from keepalive_py.diagnosis.host import Host, Route, has_kernel_fullnat, link_setting, sysctl_command
+from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
+from keepalive_py.diagnosis.ruleset import FAMILIES, KernelRuleset
+from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Address, Family, Protocol
+from keepalive_py.problem import Problem, Severity
+
+IPVS_PRIORITY: Final = 99  # of its hooks at input and forward
+DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
+SYN, SYN_ACK = 0x02, 0x12
+MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
+LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
+
+
+def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
+    """Return the methods whose answers the kernel has to forward."""
+    return (Forwarding.NAT,) if dataplane == "ipvs" and has_kernel_fullnat() else TRANSLATED
+
+
+class NodeChecks:
+    """The methods block, and raise KeepaliveError and OSError. `dataplane` is `ipvs` or `nftables`."""
+
+    def __init__(self, config: Config, dataplane: str) -> None:
+        self.host = Host()
+        self.managed = ManagedAddresses(config)
+        self.has_ipvs = dataplane == "ipvs"
+        self._dataplane = dataplane
+        self._dropped = dropped_by_vrrp(config) if self.has_ipvs else {}
+        self._ruleset: KernelRuleset | None = None
+        self._routed: tuple[Forwarding, ...] | None = None
+
+    def close(self) -> None:
+        self.host.close()
+        if self._ruleset is not None:
+            self._ruleset.close()
+
+    @property
+    def routed(self) -> tuple[Forwarding, ...]:
+        self._routed = self._routed or routed_methods(self._dataplane)
+        return self._routed
+
+    def examine(self, service: Service) -> Iterator[Finding]:
+        yield self._address(service)
+        yield from self._firewall(service)
+        for server in service.servers:
+            yield from self._route(service, server)
+        for address in islice(service.local, MAX_LOCAL_ADDRESSES):
+            if problem := self.unbound_problem(service, address):
+                yield failed(Step.WAY_BACK, problem)
+
+    def _address(self, service: Service) -> Finding:
+        address = service.address
+        if address is None:
+            return untested(Step.ADDRESS, "the addresses of a firewall mark are not known")
+        if self.host.is_local(address):
+            return passed(Step.ADDRESS, f"{address} is on this node")
+        if address in self.managed or service.vs.ha_suspend or service.vs.vip_device:
+            return untested(Step.ADDRESS, f"{address} is not on this node now; another one may serve it")
+        subnet = self.host.subnet_of(address)
+        if subnet is None and not self.has_ipvs:
+            return passed(Step.ADDRESS, f"{address} has to be routed to this node")
+        device = "lo" if subnet is None else subnet[0].name
+        problem = Problem(
+            "address_missing",
+            "the virtual address is not on this node",
+            str(service.key),
+            f"no interface has {address}, and no vrrp_instance or bgp_announcer adds it",
+            f"ip address add {address}/{address.max_prefixlen} dev {device}; or, if another program moves the"
+            " address, set `ha_suspend`",
+        )
+        return failed(Step.ADDRESS, problem)
+
+    def _route(self, service: Service, server: Server) -> Iterator[Finding]:
+        address, where = server.endpoint.address, service.name_of(server)
+        route = self.host.route(address)
+        if route is None:
+            evidence, remedy = f"`ip route get {address}` fails", f"ip route add {address} via GATEWAY"
+            problem = Problem("no_route", "this node has no route to the server", where, evidence, remedy)
+            yield failed(Step.ROUTE, replace(problem, severity=Severity.CRITICAL))
+        elif server.forwarding is Forwarding.DR and route.gateway is not None:
+            what = "DR cannot reach a server behind a router"
+            remedy = "connect the server to a link of this node, or use TUN or FNAT"
+            evidence = f"the route is {route}"
+            yield failed(Step.ROUTE, Problem("not_on_link", what, where, evidence, remedy, Severity.CRITICAL))
+        elif self._is_dropped_at_link(service, server, route):
+            setting = sysctl_command(Family.INET, route.link.name, "forwarding", 1)
+            what = f"forwarding is off on {route.link.name}, where the answers of the server arrive"
+            problem = Problem("forwarding_off", what, where, f"{setting[:-1]}0", f"sysctl -w {setting}")
+            yield failed(Step.FORWARDING, problem)
+
+    def _is_dropped_at_link(self, service: Service, server: Server, route: Route) -> bool:
+        """Return whether forwarding is on, but not for the interface of this server."""
+        return (
+            service.key.family is Family.INET
+            and server.forwarding in TRANSLATED
+            and not route.is_local
+            and not link_setting(Family.INET, route.link.name, "forwarding")
+            and any(link_setting(Family.INET, link.name, "forwarding") for link in self.host.links.values())
+            and server.forwarding in self.routed
+        )
+
+    def unbound_problem(self, service: Service, address: Address) -> Problem | None:
+        """Return the problem of a local address that servers would look for on a link, in vain."""
+        subnet = None if service.local[address] or address in self.managed else self.host.subnet_of(address)
+        if subnet is None or self.host.is_local(address):
+            return None
+        name, group = subnet[0].name, service.vs.local_address_group
+        if link_setting(service.key.family, name, "proxy_arp" if address.version == 4 else "proxy_ndp"):
+            return None
+        return Problem(
+            "local_address_unbound",
+            "it is on no interface, so the servers of its subnet cannot answer it",
+            f"local address {address}",
+            f"{name} has the subnet {subnet[1].network}",
+            f"write `{name}` behind the addresses in local_address_group {group}, and reload",
+        )
+
+    # ------------------------------------------------------------ the firewall
+
+    def _firewall(self, service: Service) -> Iterator[Finding]:
+        if service.address in self._dropped:
+            yield failed(Step.FIREWALL, vrrp_problem(service, *self._dropped[service.address]))
+            return
+        try:
+            self._ruleset = self._ruleset or KernelRuleset()
+            if self._ruleset.base_chains():
+                for problem in self._drops(self._ruleset, service):
+                    yield failed(Step.FIREWALL, problem)
+        except (KeepaliveError, OSError) as error:
+            yield untested(Step.FIREWALL, str(error))
+        else:
+            yield firewall_result(service.key.family)
+
+    def _drops(self, ruleset: KernelRuleset, service: Service) -> Iterator[Problem]:
+        key = service.key
+        request = Packet(
+            family=key.family, protocol=key.protocol, tcp_flags=SYN, target=service.address,
+            target_port=key.endpoint.port if key.endpoint else 0,
+            state=None if ruleset.may_skip_tracking else NEW,
+        )  # fmt: skip
+        for hook in (Hook.PREROUTING, Hook.INPUT) if self.has_ipvs else (Hook.PREROUTING,):
+            before = IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY
+            if drop := dropped_from_outside(ruleset, self.host, hook, request, before):
+                yield firewall_problem(drop, request, "the packets of clients", str(key))
+                return
+        for server in service.servers:
+            route = self.host.route(server.endpoint.address)
+            if route is not None and not route.is_local and server.forwarding is not Forwarding.TUN:
+                yield from islice(self._server_drops(ruleset, service, server, route, request), 1)
+
+    def _server_drops(
+        self, ruleset: KernelRuleset, service: Service, server: Server, route: Route, request: Packet
+    ) -> Iterator[Problem]:
+        link, end, where = (route.link.ifindex, route.link.name), server.endpoint, service.name_of(server)
+        onward = replace(request, outgoing=link)
+        if server.forwarding in TRANSLATED:
+            onward = replace(onward, target=end.address, target_port=end.port)
+        if self.has_ipvs:  # it sends them as packets of this host
+            drop = dropping(ruleset, Hook.OUTPUT, replace(onward, state=None))
+        else:
+            drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, onward)
+        if drop:
+            yield firewall_problem(drop, onward, "the packets to the server", where)
+        if server.forwarding not in self.routed:
+            return
+        is_tracked = (
+            not self.has_ipvs or server.forwarding is Forwarding.FNAT or read_sysctl(CONNTRACK) == "1"
+        )
+        # Without tracking conntrack does not see the request, and a TCP answer belongs to no connection.
+        untracked = INVALID if request.protocol is Protocol.TCP else None
+        answer = Packet(
+            family=request.family, protocol=request.protocol, tcp_flags=SYN_ACK, source=end.address,
+            source_port=end.port, incoming=link,
+            state=request.state and (ESTABLISHED if is_tracked else untracked),
+        )  # fmt: skip
+        for hook in (Hook.PREROUTING, Hook.FORWARD):
+            if drop := dropping(ruleset, hook, answer, IPVS_PRIORITY):
+                problem = firewall_problem(drop, answer, "the answers of the server", where)
+                if not dropping(ruleset, hook, replace(answer, state=ESTABLISHED), IPVS_PRIORITY):
+                    evidence = f"{problem.evidence}: conntrack does not follow IPVS, so they are invalid"
+                    problem = replace(problem, evidence=evidence, remedy="sysctl -w net.ipv4.vs.conntrack=1")
+                yield problem
+
+
+def dropped_from_outside(
+    ruleset: KernelRuleset, host: Host, hook: Hook, packet: Packet, before: int = 1 << 31
+) -> Drop | None:
+    """Return what drops a packet, on whichever interface it arrives."""
+    drop = None
+    for link in host.links.values():
+        if link.is_up and not link.is_loopback:
+            drop = dropping(ruleset, hook, replace(packet, incoming=(link.ifindex, link.name)), before)
+            if drop is None:
+                break
+    return drop
+
+
+def firewall_result(family: Family) -> Finding:
+    """Return the finding for rules of nf_tables that let a packet pass."""
+    with contextlib.suppress(OSError):
+        if tables := (thread_net() / LEGACY_TABLES[family]).read_text().split():
+            return untested(
+                Step.FIREWALL, f"iptables-legacy has rules that are not read: {', '.join(tables)}"
+            )
+    return passed(Step.FIREWALL, "no rule drops all of its packets")
+
+
+def firewall_problem(drop: Drop, packet: Packet, packets: str, where: str) -> Problem:
+    base = drop.base
+    table = f"{FAMILIES[base.table.family]} {base.table.name}"
+    evidence = f"{drop.rule or f'the policy of chain {base.name}'} of table {table}"
+    remedy = shlex.join(_accepting_command(drop, packet))
+    return Problem(
+        "firewall_drops", f"the firewall drops {packets}", where, evidence, remedy, Severity.CRITICAL
+    )
+
+
+def _accepting_command(drop: Drop, packet: Packet) -> Sequence[str]:
+    base, is_ipv4 = drop.base, packet.family is Family.INET
+    side = "s" if packet.source else "d"
+    address: Address | None = packet.source or packet.target
+    port, protocol = (
+        packet.source_port or packet.target_port,
+        packet.protocol and packet.protocol.name.lower(),
+    )
+    if base.name == Hook(base.hook).name and base.table.family != 1:  # a table of iptables-nft
+        words = ["iptables" if is_ipv4 else "ip6tables", "-t", base.table.name, "-I", base.name]
+        words += [f"-{side}", str(address)] if address else []
+        words += ["-p", protocol, f"--{side}port", str(port)] if protocol and port else []
+        return [*words, "-j", "ACCEPT"]
+    words = ["nft", "insert", "rule", FAMILIES[base.table.family], base.table.name, base.name]
+    words += ["ip" if is_ipv4 else "ip6", f"{side}addr", str(address)] if address else []
+    words += [protocol, f"{side}port", str(port)] if protocol and port else []
+    return [*words, "accept"]

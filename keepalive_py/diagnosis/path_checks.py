@@ -1,0 +1,353 @@
+"""Probe one real server along the path of its forwarding method, and say what the answers mean."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_address
+from typing import Final
+
+from keepalive_py.config.model import Forwarding, TunnelType
+from keepalive_py.dataclasses import replace
+from keepalive_py.diagnosis.host import Route
+from keepalive_py.diagnosis.node_checks import NodeChecks
+from keepalive_py.diagnosis.packets import IP_HEADER, TCP_HEADER, Kind, overhead
+from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds, WhoHas
+from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
+from keepalive_py.diagnosis.services import TRANSLATED, Server, Service
+from keepalive_py.net import Address, Endpoint, Protocol
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.model import Session
+
+ANY_PORT: Final = 9  # for a service of all ports: a reset from "discard" proves the path
+CLIENT_MTU: Final = 1500
+MAX_SOURCES: Final = 8  # local addresses of FULLNAT that are tried for each server
+ARP_REMEDY: Final = "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
+
+
+class Path:
+    """The way to one server. Send `direct`, which also resolves the neighbour, call `plan`, send `probes` and
+    `question`, and then ask for the findings. `severity` is that of a failure of this server."""
+
+    def __init__(
+        self, checks: NodeChecks, service: Service, server: Server, route: Route, severity: Severity
+    ) -> None:
+        self.service, self.server, self.route = service, server, route
+        self._checks, self._host, self._severity = checks, checks.host, severity
+        self._address, self._port = server.endpoint.address, server.endpoint.port or ANY_PORT
+        self.method = (
+            Forwarding.NAT
+            if server.forwarding is Forwarding.FNAT and not service.local
+            else server.forwarding
+        )
+        self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
+        self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
+        self.question: WhoHas | None = None
+        self._neighbour: Neighbour | None = None
+        self._along: list[Probe] = []  # as the packets of clients go
+        self._datagram: Probe | None = None
+        self._into_tunnel: Probe | None = None  # to the server's own address
+        self._from_outside: Probe | None = None  # from an address that is not in the server's subnet
+        self._padded: tuple[Probe, ...] = ()  # with one byte, and of full size
+
+    @property
+    def probes(self) -> list[Probe | None]:
+        return [*self._along, self._datagram, self._into_tunnel, self._from_outside, *self._padded]
+
+    @property
+    def mtu(self) -> int:
+        """The size of the largest packet of a client that fits into this path."""
+        is_tunnel = self.method is Forwarding.TUN
+        return self.route.mtu - (overhead(self._address, self.server.tunnel) if is_tunnel else 0)
+
+    def client_packet_size(self, prober: Prober) -> int:
+        """Return the size of the packets that the server asks clients for."""
+        mss = next(
+            (each.mss for each in map(prober.answer, (*self._along, self.direct)) if each.mss), CLIENT_MTU
+        )
+        return min(CLIENT_MTU, mss + self._headers)
+
+    @property
+    def _headers(self) -> int:
+        return IP_HEADER[(self.service.address or self._address).version] + TCP_HEADER
+
+    @property
+    def _lacks_neighbour(self) -> bool:
+        return self.route.link.has_arp and not self.route.is_local and self._neighbour is None
+
+    def plan(self, prober: Prober, neighbours: Mapping[tuple[int, Address], bytes]) -> None:
+        link = self.route.link
+        mac = neighbours.get((link.ifindex, self.route.gateway or self._address))
+        self._neighbour = Neighbour(link.name, mac) if mac and link.has_arp else None
+        if self.direct is None or (self._lacks_neighbour and prober.answer(self.direct).kind is Kind.SILENT):
+            return
+        if self.route.is_local or self.method in TRANSLATED:
+            self._plan_translated(self.direct)
+        elif self.service.address is not None:
+            self._plan_untranslated(self.direct, self.service.address)
+        if not self._along:
+            return
+        first = self._along[0]
+        if self.service.key.protocol is Protocol.UDP and self.server.endpoint.port:
+            self._datagram = first._replace(is_udp=True)
+        if self._is_tcp and not self.route.is_local and prober.answer(self.direct).kind is not Kind.SILENT:
+            size = min(self.mtu, self.client_packet_size(prober))
+            self._padded = (first._replace(padding=1), first._replace(padding=max(1, size - self._headers)))
+
+    def _plan_translated(self, direct: Probe) -> None:
+        if self.method is Forwarding.FNAT and not self.route.is_local:
+            # Addresses that the daemon or VRRP has yet to add cannot be answered.
+            usable = [
+                address
+                for address, interface in self.service.local.items()
+                if not (interface or address in self._checks.managed) or self._host.is_local(address)
+            ]
+            spread = usable[:: -(-len(usable) // MAX_SOURCES) or 1]
+            self._along = [direct._replace(source=address) for address in spread]
+            return
+        self._along, vip = [direct], self.service.address
+        if (
+            vip is not None
+            and not self.route.is_local
+            and self._host.is_local(vip)
+            and not self._is_beside(vip)
+        ):
+            self._from_outside = direct._replace(source=vip)
+
+    def _plan_untranslated(self, direct: Probe, vip: Address) -> None:
+        own = (each.ip for _, each in self._host.addresses if each.version == vip.version and each.ip != vip)
+        routable = (each for each in own if not (each.is_loopback or each.is_link_local))
+        source = direct.source if direct.source.version == vip.version else next(routable, None)
+        if source is None or source == vip:
+            return
+        target = Endpoint(vip, self._port)
+        if self.method is Forwarding.TUN:
+            ends = TunnelEnds(direct.source, self._address, self.server.tunnel)
+            self._along = [Probe(source, target, ends)]
+            self._into_tunnel = direct._replace(via=ends) if source == direct.source else None
+        elif self._neighbour is not None:
+            self._along = [Probe(source, target, self._neighbour)]
+        if self._neighbour is not None and self._is_beside(vip):
+            self.question = WhoHas(vip, source, self._neighbour)
+
+    def _is_beside(self, address: Address) -> bool:
+        """Return whether an address is in the subnet of the server, as far as this node can tell."""
+        subnet = self._host.subnet_of(self._address)
+        return subnet is not None and address in subnet[1].network
+
+    # ------------------------------------------------------------ the answers
+
+    def _failed(self, step: Step, kind: str, what: str, evidence: str, remedy: str) -> Finding:
+        return failed(
+            step, Problem(kind, what, self.service.name_of(self.server), evidence, remedy, self._severity)
+        )
+
+    def findings(self, prober: Prober) -> Iterator[Finding]:
+        direct = prober.answer(self.direct)
+        if self._lacks_neighbour and direct.kind is Kind.SILENT:
+            hop, link = self.route.gateway or self._address, self.route.link.name
+            what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
+            evidence = (
+                f"{hop} does not answer {'ARP' if hop.version == 4 else 'neighbour discovery'} on {link}"
+            )
+            yield self._failed(
+                Step.ROUTE, "no_neighbour", what, evidence, "start it, or correct its address or VLAN"
+            )
+            return
+        yield passed(Step.ROUTE, f"the servers are reached {self.route}")
+        if self.question in prober.claims:
+            yield self._claims_address()
+        answers = [prober.answer(probe) for probe in self._along]
+        if all(answer.kind is Kind.NOT_SENT for answer in answers):
+            why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
+            yield untested(Step.SERVER, f"no probe along the path of {self.method.value}: {why}")
+        elif not any(answer.has_arrived for answer in (*answers, prober.answer(self._datagram))):
+            yield self._unanswered(prober, direct, answers[0])
+        else:
+            yield self._listener(prober, answers)
+            if self.method is Forwarding.FNAT and any(answer.has_arrived for answer in answers):
+                lost = [probe.source for probe in self._along if not prober.answer(probe).has_arrived]
+                yield (
+                    self._local_way_back(lost)
+                    if lost
+                    else passed(Step.WAY_BACK, "the local addresses are answered")
+                )
+            yield from self._packet_size(prober)
+
+    def _claims_address(self) -> Finding:
+        vip = self.service.address
+        assert vip is not None
+        assert self._neighbour is not None
+        remedy = ARP_REMEDY if vip.version == 4 else f"move {vip} to the interface lo"
+        what = "the server answers ARP for the virtual address, so clients can go to it past this node"
+        evidence = f"{self._neighbour.mac.hex(':')} on {self._neighbour.interface} claims {vip}"
+        finding = self._failed(Step.ADDRESS, "server_answers_arp", what, evidence, f"on the server: {remedy}")
+        assert finding.problem is not None
+        return failed(Step.ADDRESS, replace(finding.problem, severity=Severity.CRITICAL))
+
+    def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Finding:
+        target = self._along[0].target
+        answer = next((each for each in answers if each.has_arrived), answers[0])
+        answer = answer if self._is_tcp else prober.answer(self._datagram)
+        if answer.kind is Kind.ACCEPTED:
+            return passed(Step.SERVER, f"a SYN along the path of {self.method.value} is accepted")
+        if answer.kind is not Kind.REFUSED:
+            return passed(
+                Step.SERVER, f"packets along the path of {self.method.value} arrive and are not refused"
+            )
+        what, evidence = "nothing listens on the server's port", f"{target} {answer}"
+        remedy = f"on the server: start the application on port {target.port}"
+        if target.address != self._address:
+            remedy = f"on the server: let the application listen on {target}, or on all addresses"
+            if self._is_tcp and prober.answer(self.direct).kind is Kind.ACCEPTED:
+                what = "the server listens on its own address only, not on the virtual address"
+                evidence += f", but {self.server.endpoint} accepts it"
+        return self._failed(Step.SERVER, "not_listening", what, evidence, remedy)
+
+    def _unanswered(self, prober: Prober, direct: Answer, answer: Answer) -> Finding:
+        probe, vip = self._along[0], self.service.address
+        if answer.kind is Kind.NO_TUNNEL:
+            remedy = f"on the server: {tunnel_command(self.server, vip)}"
+            return self._failed(
+                Step.SERVER, "no_tunnel", "the server has no tunnel endpoint", answer.detail, remedy
+            )
+        if not self._is_tcp and not direct.has_arrived:
+            return untested(Step.SERVER, "a server answers neither a datagram nor a SYN, which can be right")
+        if answer.kind is Kind.REJECTED or not direct.has_arrived:
+            remedy = f"start the server, and open port {self._port} in the firewalls on it and before it"
+            evidence = f"{probe.target} {answer}"
+            finding = self._failed(
+                Step.SERVER, "server_silent", "the server does not answer", evidence, remedy
+            )
+        elif self.method is Forwarding.FNAT:
+            finding = self._local_way_back([each.source for each in self._along])
+        elif self._into_tunnel is not None and not prober.answer(self._into_tunnel).has_arrived:
+            what = "rp_filter on the server's tunnel device, or a firewall, drops the tunnelled packets"
+            evidence = f"{self.server.endpoint} answers directly, but not through the tunnel"
+            device = tunnel_device(self.server, vip)
+            remedy = (
+                f"on the server: sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{device}.rp_filter=0"
+            )
+            remedy = remedy if probe.target.address.version == 4 else "let the tunnel pass the firewalls"
+            if self.server.tunnel.type is TunnelType.GRE and self.server.tunnel.checksum:
+                remedy += "; and use a GRE interface with `icsum`"
+            finding = self._failed(Step.SERVER, "tunnel_filtered", what, evidence, remedy)
+        else:
+            what = "the server does not have the virtual address, or a firewall drops the packets to it"
+            evidence = (
+                f"{self.server.endpoint} answers, but not for {vip} along the path of {self.method.value}"
+            )
+            device = tunnel_device(self.server, vip) if self.method is Forwarding.TUN else "lo"
+            remedy = f"ip address add {vip}/{probe.target.address.max_prefixlen} dev {device}"
+            remedy = f"{ARP_REMEDY}; {remedy}" if probe.target.address.version == 4 else remedy
+            finding = self._failed(
+                Step.SERVER, "server_lacks_address", what, evidence, f"on the server: {remedy}"
+            )
+        if self._is_tcp or finding.problem is None:
+            return finding
+        return failed(finding.step, replace(finding.problem, severity=Severity.WARNING))  # a SYN stood in
+
+    def _local_way_back(self, lost: Sequence[Address]) -> Finding:
+        if unbound := self._checks.unbound_problem(self.service, lost[0]):
+            return failed(Step.WAY_BACK, replace(unbound, severity=self._severity))
+        vip = self.service.address
+        if vip is not None and vip in self._checks.managed and not self._host.is_local(vip):
+            return untested(Step.WAY_BACK, "the local addresses may be routed to the node that serves")
+        what = "the answers to a local address do not come back to this node"
+        evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
+        remedy = f"on the server or its router: ip route add {lost[0]} via {self.route.source}"
+        return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
+
+    def _packet_size(self, prober: Prober) -> Iterator[Finding]:
+        small, large = map(prober.answer, self._padded or (None, None))
+        if not small.has_arrived:
+            yield untested(Step.MTU, "it takes a server that answers a SYN with data")
+            return
+        size = self._padded[1].padding + self._headers
+        if large.kind is Kind.SILENT:
+            what = "large packets are lost on the way to the server"
+            evidence = f"a small packet is answered; one of {size} bytes is not, not even by ICMP"
+            remedy = f"give {self.route.link.name}, the server and all links between them the same MTU"
+            yield self._failed(Step.MTU, "mtu_black_hole", what, evidence, remedy)
+        else:
+            result = "arrive" if large.has_arrived else "get an ICMP error"
+            yield passed(Step.MTU, f"packets of {size} bytes {result}")
+
+    # ------------------------------------------------------------ the connections of clients
+
+    def way_back(
+        self, prober: Prober, stuck: Sequence[Session], completed: int, is_certain: bool
+    ) -> Finding | None:
+        """Judge by the connections to this server: those stuck half open, and the number of the others."""
+        if stuck and len(stuck) >= completed:
+            finding = self._half_open(stuck)
+        elif completed or prober.answer(self._from_outside).has_arrived:
+            return passed(Step.WAY_BACK, "the answers of the servers come back")
+        elif (
+            self._from_outside
+            and prober.answer(self._from_outside).kind is Kind.SILENT
+            and self._works(prober)
+        ):
+            finding = self._no_return_route(
+                f"the server answers {self.route.source}, but not {self.service.address}"
+            )
+            is_certain = False
+        elif self.method is Forwarding.FNAT:
+            return None
+        else:
+            return untested(Step.WAY_BACK, "only a client's connection shows it: connect, and run this again")
+        assert finding.problem is not None
+        return (
+            finding
+            if is_certain
+            else failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
+        )
+
+    def _works(self, prober: Prober) -> bool:
+        return prober.answer(self.direct).has_arrived
+
+    def _half_open(self, stuck: Sequence[Session]) -> Finding:
+        clients = [ip_address(session.client) for session in stuck]
+        evidence = f"connections stay half open: {len(stuck)}, such as from {clients[0]}"
+        if self.method in TRANSLATED and self._host.route(clients[0]) is None:
+            what, remedy = "this node has no route to the clients", "ip route add default via GATEWAY"
+            return self._failed(Step.WAY_BACK, "no_route_to_client", what, evidence, remedy)
+        if self.method is Forwarding.NAT and all(map(self._is_beside, clients)):
+            what = "the client is in the subnet of the server, which answers it directly, past this node"
+            remedy = f"use FNAT or DR; or on the server: ip route add {clients[0]} via {self.route.source}"
+            return self._failed(Step.WAY_BACK, "client_beside_server", what, evidence, remedy)
+        # conntrack has SYN_RECV only after the answer has passed.
+        has_passed = not self._checks.has_ipvs and stuck[0].state == "SYN_RECV"
+        if self.method is Forwarding.NAT and not has_passed:
+            return self._no_return_route(evidence)
+        host = "this node" if self.method in TRANSLATED else "the server"
+        remedy = f"on {host}: check `ip route get {clients[0]}`, and the source filters of its routers"
+        return self._failed(
+            Step.WAY_BACK, "answers_lost", "the answers do not reach the clients", evidence, remedy
+        )
+
+    def _no_return_route(self, evidence: str) -> Finding:
+        what = "the server has no return route through this node, which NAT needs"
+        host = "the routers before the server" if self.route.gateway else "the server"
+        remedy = f"on {host}: ip route replace default via {self.route.source}"
+        return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
+
+
+def tunnel_device(server: Server, vip: Address | None) -> str:
+    """Return the interface that takes the packets of any remote end."""
+    if server.tunnel.type is TunnelType.GRE:
+        return "gre0" if server.endpoint.address.version == 4 else "ip6gre0"
+    if server.endpoint.address.version == 6:
+        return "ip6tnl0"
+    return "sit0" if vip is not None and vip.version == 6 else "tunl0"
+
+
+def tunnel_command(server: Server, vip: Address | None) -> str:
+    device = tunnel_device(server, vip)
+    module = {"gre0": "ip_gre", "ip6gre0": "ip6_gre", "ip6tnl0": "ip6_tunnel", "sit0": "sit"}.get(
+        device, "ipip"
+    )
+    command = f"modprobe {module}; ip link set {device} up"
+    if server.tunnel.type is TunnelType.GUE:
+        family = " -6" if server.endpoint.address.version == 6 else ""
+        return f"{command}; modprobe fou; ip fou add port {server.tunnel.port} gue{family}"
+    return command

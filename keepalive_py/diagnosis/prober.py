@@ -1,0 +1,228 @@
+"""Send probes as the kernel would forward a client's packet, and collect the answers.
+
+The answers are read from a packet socket, because the kernel drops some of them: those of DR and TUN come
+from an address of this node. A handshake is never completed, so no application sees a connection. Needs
+CAP_NET_RAW.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import secrets
+import select
+import socket
+import time
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from keepalive_py.config.model import Tunnel
+from keepalive_py.diagnosis import packets
+from keepalive_py.diagnosis.packets import ETHERTYPE, Kind, Reply
+from keepalive_py.kernel.raw_tcp import DROP, attach
+from keepalive_py.net import Address, Endpoint, family_of
+from keepalive_py.wire import tcp
+
+FIRST_PORT, PORTS = 61000, 4536  # above those that Linux gives to sockets
+ATTEMPTS: Final = 3  # each from another port
+BATCH_SIZE: Final = 32  # probes between two readings of the answers
+ETH_P_ALL: Final = 3
+SNAP_BYTES: Final = 256
+BUFFER_BYTES: Final = 4 << 20
+RETRANSMISSION_GAP: Final = 0.15  # s; Linux waits at least 0.2 s
+# Classic BPF for ARP, ICMP, and the resets and SYN-ACKs to our ports.
+FILTER: Final = (
+    (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
+    (0x15, 17, 0, packets.ETHERTYPE_ARP),
+    (0x15, 0, 5, ETHERTYPE[4]),
+    (0x30, 0, 0, 9),  # ldb the protocol
+    (0x15, 14, 0, packets.ICMP),
+    (0x15, 0, 14, packets.TCP),
+    (0xB1, 0, 0, 0),  # ldx the length of the header
+    (0x05, 0, 0, 5),  # ja to the ports
+    (0x15, 0, 11, ETHERTYPE[6]),
+    (0x30, 0, 0, 6),
+    (0x15, 8, 0, packets.ICMP6),
+    (0x15, 0, 8, packets.TCP),
+    (0x01, 0, 0, 40),  # ldx #40
+    (0x48, 0, 0, 2),  # ldh the destination port
+    (0x35, 0, 5, FIRST_PORT),
+    (0x50, 0, 0, 13),  # ldb the flags
+    (0x45, 2, 0, tcp.RST),
+    (0x54, 0, 0, tcp.SYN | tcp.ACK),
+    (0x15, 0, 1, tcp.SYN | tcp.ACK),
+    (0x06, 0, 0, SNAP_BYTES),
+    DROP,
+)
+
+
+class Neighbour(NamedTuple):
+    interface: str
+    mac: bytes
+
+
+class TunnelEnds(NamedTuple):
+    source: Address
+    server: Address
+    tunnel: Tunnel
+
+
+class Probe(NamedTuple):
+    """A SYN with `padding` bytes of data, or an empty datagram. Without `via` it is routed."""
+
+    source: Address
+    target: Endpoint
+    via: Neighbour | TunnelEnds | None = None
+    padding: int = 0
+    is_udp: bool = False
+
+
+class WhoHas(NamedTuple):
+    """Asks one neighbour whether it claims an address."""
+
+    address: Address
+    source: Address
+    neighbour: Neighbour
+
+
+class Answer(NamedTuple):
+    kind: Kind
+    mss: int = 0
+    detail: str = ""
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether the probe reached the server's TCP or UDP, and its answer this node."""
+        return self.kind in (Kind.ACCEPTED, Kind.REFUSED)
+
+    def __str__(self) -> str:
+        return f"{self.kind.value}: {self.detail}" if self.detail else self.kind.value
+
+
+SILENT: Final = Answer(Kind.SILENT)
+
+
+class Prober:
+    """`claims` are the questions that were answered. `ignoring_mtu` has, by virtual address, a client that
+    sent a segment again after this node had told it that it is too big."""
+
+    def __init__(self) -> None:
+        """Raises OSError."""
+        self.claims: set[WhoHas] = set()
+        self.ignoring_mtu: dict[Endpoint, Address] = {}
+        self._sockets = contextlib.ExitStack()
+        self._senders: dict[object, socket.socket] = {}
+        self._answers: dict[Probe, Answer] = {}
+        self._sent: dict[int, tuple[Probe, int]] = {}  # by source port, with the sequence number
+        self._questions: list[WhoHas] = []
+        self._too_big: dict[tuple[Endpoint, Endpoint, int], float] = {}
+        start = secrets.randbelow(PORTS)
+        self._ports = (FIRST_PORT + number % PORTS for number in itertools.count(start))
+        self._listener = self._open(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
+        attach(self._listener, FILTER)
+
+    def close(self) -> None:
+        self._sockets.close()
+
+    def answer(self, probe: Probe | None) -> Answer:
+        return Answer(Kind.NOT_SENT) if probe is None else self._answers.get(probe, SILENT)
+
+    def run(self, probes: Iterable[Probe | None], timeout: float, questions: Iterable[WhoHas] = ()) -> None:
+        """Return when all are answered, or after `timeout` seconds."""
+        wanted = list(dict.fromkeys(probe for probe in probes if probe is not None))
+        self._questions = list(dict.fromkeys(questions))
+        for _ in range(ATTEMPTS):
+            for question in self._questions:
+                with contextlib.suppress(OSError):  # the probes on the same link report it
+                    sender = self._sender(question.neighbour.interface)
+                    kind, request = packets.who_has(
+                        question.address, question.source, sender.getsockname()[4]
+                    )
+                    sender.sendto(request, (question.neighbour.interface, kind, 0, 0, question.neighbour.mac))
+            for count, probe in enumerate([each for each in wanted if each not in self._answers], 1):
+                self._start(probe)
+                if count % BATCH_SIZE == 0:
+                    self.listen(0.002)
+            deadline = time.monotonic() + timeout / ATTEMPTS
+            while not all(probe in self._answers for probe in wanted) and time.monotonic() < deadline:
+                self.listen(0.02)
+            if all(probe in self._answers for probe in wanted):
+                return
+
+    def listen(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while (left := deadline - time.monotonic()) > 0:
+            if select.select([self._listener], [], [], left)[0]:
+                with contextlib.suppress(BlockingIOError):
+                    packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)
+                    self._on_packet(packet, ethertype, direction, Neighbour(interface, mac))
+
+    def _on_packet(self, packet: bytes, ethertype: int, direction: int, sender: Neighbour) -> None:
+        if address := packets.claimed_address(ethertype, packet):
+            self.claims.update(
+                each for each in self._questions if (each.address, each.neighbour) == (address, sender)
+            )
+        elif ethertype in ETHERTYPE.values() and (reply := packets.parse_reply(packet)):
+            if direction == socket.PACKET_HOST:
+                self._on_reply(reply)
+            elif direction == socket.PACKET_OUTGOING and reply.kind is Kind.TOO_BIG:
+                first = self._too_big.setdefault(
+                    (reply.source, reply.target, reply.sequence), time.monotonic()
+                )
+                if time.monotonic() - first > RETRANSMISSION_GAP:
+                    self.ignoring_mtu[reply.target] = reply.source.address
+
+    def _on_reply(self, reply: Reply) -> None:
+        probe, sequence = self._sent.get(reply.source.port, (None, 0))
+        if probe is None or probe.target != reply.target:
+            return
+        if probe.is_udp or (reply.sequence - sequence) % tcp.MODULUS <= probe.padding:
+            self._answers.setdefault(probe, Answer(reply.kind, reply.mss, reply.detail))
+            if reply.kind is Kind.ACCEPTED:
+                source = Endpoint(probe.source, reply.source.port)
+                with contextlib.suppress(OSError):  # the server then gives up by itself
+                    self._send(
+                        probe, source, packets.segment(source, probe.target, reply.sequence + 1, tcp.RST)
+                    )
+
+    def _start(self, probe: Probe) -> None:
+        source, sequence = Endpoint(probe.source, next(self._ports)), secrets.randbits(32)
+        self._sent[source.port] = probe, sequence
+        if probe.is_udp:
+            packet = packets.datagram(source, probe.target)
+        else:
+            packet = packets.segment(source, probe.target, sequence, tcp.SYN, probe.padding)
+        try:
+            self._send(probe, source, packet)
+        except BlockingIOError:
+            pass  # the queue waits for neighbours; the next attempt follows
+        except OSError as error:
+            self._answers[probe] = Answer(Kind.NOT_SENT, detail=error.strerror or "")
+
+    def _send(self, probe: Probe, source: Endpoint, packet: bytes) -> None:
+        via, target = probe.via, probe.target.address
+        if isinstance(via, Neighbour):
+            self._sender(via.interface).sendto(
+                packet, (via.interface, ETHERTYPE[target.version], 0, 0, via.mac)
+            )
+            return
+        if via is not None:
+            target = via.server
+            packet = packets.encapsulated(packet, Endpoint(via.source, source.port), target, via.tunnel)
+        self._sender(family_of(target)).sendto(packet, (str(target), 0))
+
+    def _sender(self, way: str | int) -> socket.socket:
+        """Return the socket for an interface or an address family."""
+        if way not in self._senders:
+            if isinstance(way, str):
+                self._senders[way] = self._open(socket.AF_PACKET, socket.SOCK_DGRAM, 0)
+                self._senders[way].bind((way, 0))
+            else:
+                self._senders[way] = self._open(way, socket.SOCK_RAW, socket.IPPROTO_RAW)
+        return self._senders[way]
+
+    def _open(self, family: int, kind: int, protocol: int) -> socket.socket:
+        opened = self._sockets.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol))
+        for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+            opened.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)
+        return opened

@@ -1,0 +1,262 @@
+"""Examine whether this host is set up as a real server of a service."""
+
+from __future__ import annotations
+
+import contextlib
+import struct
+from collections.abc import Iterator, Sequence
+from ipaddress import ip_address
+from itertools import islice
+from typing import Final
+
+from keepalive_py.config.model import Forwarding, TunnelType
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.diagnosis.firewall import NEW, Hook, Packet
+from keepalive_py.diagnosis.host import Host, Link, link_setting, sysctl_command
+from keepalive_py.diagnosis.node_checks import SYN, dropped_from_outside, firewall_problem, firewall_result
+from keepalive_py.diagnosis.path_checks import ARP_REMEDY, tunnel_command, tunnel_device
+from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
+from keepalive_py.diagnosis.ruleset import KernelRuleset
+from keepalive_py.diagnosis.services import TRANSLATED, Server
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Address, Endpoint, Family, Protocol
+from keepalive_py.problem import Problem, Severity
+
+# The kinds of interfaces that can stand for the one that a module creates.
+TUNNEL_KINDS: Final = {
+    "tunl0": "ipip",
+    "sit0": "sit",
+    "gre0": "gre",
+    "ip6gre0": "ip6gre",
+    "ip6tnl0": "ip6tnl",
+}
+LISTENING: Final = {Protocol.TCP: "0A", Protocol.UDP: "07"}  # states in /proc/net
+SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
+# Addresses for documentation, whose route is the default route. Nothing is sent to them.
+ANY_CLIENT: Final = {
+    Family.INET: ip_address("203.0.113.254"),
+    Family.INET6: ip_address("2001:db8:ffff::fffe"),
+}
+MAX_LOCAL_ADDRESSES: Final = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Role:
+    """This host as `server` of the service at `virtual`. `nodes` are addresses of the load balancers,
+    `local` their local addresses. `toa`: what reads client addresses here; `expects_toa`: they are sent."""
+
+    virtual: Endpoint
+    protocol: Protocol
+    server: Server
+    nodes: Sequence[Address] = ()
+    local: Sequence[Address] = ()
+    toa: Sequence[str] = ()
+    expects_toa: bool = False
+
+    @property
+    def target(self) -> Endpoint:
+        """The destination of the packets that arrive. The unspecified address stands for any of this host."""
+        return self.server.endpoint if self.server.forwarding in TRANSLATED else self.virtual
+
+    def __str__(self) -> str:
+        return f"{self.protocol.name} {self.virtual}"
+
+
+def examine(host: Host, role: Role) -> Report:
+    """Raises KeepaliveError, OSError."""
+    findings = [passed(Step.CONFIGURATION, f"a real server for {role.server.forwarding.value}")]
+    if role.server.forwarding is Forwarding.TUN:
+        findings += _tunnel(host, role)
+    if role.server.forwarding not in TRANSLATED:
+        findings += [_address(host, role), _arp(host, role)]
+    findings += [_firewall(host, role), _listener(role), _way_back(host, role), _client_address(role)]
+    return Report(str(role), findings)
+
+
+def _critical(step: Step, role: Role, kind: str, what: str, evidence: str, remedy: str) -> Finding:
+    return failed(step, Problem(kind, what, str(role), evidence, remedy, Severity.CRITICAL))
+
+
+def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
+    server, vip = role.server, role.virtual.address
+    kind, command = TUNNEL_KINDS[tunnel_device(server, vip)], tunnel_command(server, vip)
+    links = [link for link in host.links.values() if link.kind == kind and link.is_up]
+    if not links:
+        yield _critical(
+            Step.TUNNEL, role, "no_tunnel", "there is no tunnel endpoint", f"no {kind} is up", command
+        )
+        return
+    if server.tunnel.type is TunnelType.GUE and all(
+        each.port != server.tunnel.port for each in _sockets(Protocol.UDP)
+    ):
+        evidence = f"UDP port {server.tunnel.port} is closed"
+        yield _critical(Step.TUNNEL, role, "no_tunnel", "there is no endpoint for GUE", evidence, command)
+    if vip.version == 4 and all(_filters_sources(host, link) for link in links):
+        name = links[0].name
+        values = ", ".join(
+            f"{link_setting(Family.INET, each, 'rp_filter')} for {each}" for each in ("all", name)
+        )
+        remedy = "sysctl -w " + " ".join(
+            sysctl_command(Family.INET, each, "rp_filter", 0) for each in ("all", name)
+        )
+        what = "rp_filter drops what comes through the tunnel"
+        yield _critical(Step.TUNNEL, role, "tunnel_filtered", what, f"it is {values}", remedy)
+    yield passed(Step.TUNNEL, f"{links[0].name} is up, and accepts any source")
+
+
+def _filters_sources(host: Host, link: Link) -> bool:
+    """The loose mode 2 also drops on an interface without an address (net/ipv4/fib_frontend.c)."""
+    mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
+    return mode == 1 or (
+        mode > 1 and not any(at == link.ifindex and own.version == 4 for at, own in host.addresses)
+    )
+
+
+def _address(host: Host, role: Role) -> Finding:
+    vip = role.virtual.address
+    if host.is_local(vip):
+        return passed(Step.ADDRESS, f"{vip} is on this host")
+    device = tunnel_device(role.server, vip) if role.server.forwarding is Forwarding.TUN else "lo"
+    what, remedy = (
+        "this host lacks the virtual address",
+        f"ip address add {vip}/{vip.max_prefixlen} dev {device}",
+    )
+    return _critical(Step.ADDRESS, role, "server_lacks_address", what, f"no interface has {vip}", remedy)
+
+
+def _arp(host: Host, role: Role) -> Finding:
+    vip, subnet = role.virtual.address, host.subnet_of(role.virtual.address)
+    if subnet is None:
+        return passed(Step.ARP, f"{vip} is in no subnet of this host")
+    link, what = subnet[0], "this host answers ARP for the virtual address, so clients can bypass the nodes"
+    with contextlib.suppress(KeepaliveError, OSError), contextlib.closing(KernelRuleset()) as ruleset:
+        if vip.version == 4 and ruleset.filters_arp():
+            return untested(Step.ARP, "there are firewall rules for ARP; run the doctor on a node")
+    ignore, announce = (
+        max(link_setting(Family.INET, each, name) for each in ("all", link.name))
+        for name in ("arp_ignore", "arp_announce")
+    )
+    for index, own in host.addresses:
+        if own.ip == vip and index == link.ifindex:
+            remedy = f"ip address del {own} dev {link.name}; ip address add {vip}/{vip.max_prefixlen} dev lo"
+            return _critical(Step.ARP, role, "server_answers_arp", what, f"{vip} is on {link.name}", remedy)
+    if vip.version == 4 and ignore not in SILENT_ARP:
+        return _critical(Step.ARP, role, "server_answers_arp", what, f"arp_ignore is {ignore}", ARP_REMEDY)
+    if vip.version == 4 and announce != 2:
+        what = "the ARP requests of this host can claim the virtual address"
+        return failed(
+            Step.ARP,
+            Problem("server_announces_arp", what, str(role), f"arp_announce is {announce}", ARP_REMEDY),
+        )
+    return passed(Step.ARP, f"{link.name} does not claim {vip}")
+
+
+def _firewall(host: Host, role: Role) -> Finding:
+    target = role.target
+    try:
+        with contextlib.closing(KernelRuleset()) as ruleset:
+            packet = Packet(
+                family=target.family, protocol=role.protocol, tcp_flags=SYN, target_port=target.port,
+                target=None if target.address.is_unspecified else target.address,
+                state=None if ruleset.may_skip_tracking else NEW,
+            )  # fmt: skip
+            for hook in (Hook.PREROUTING, Hook.INPUT):
+                if drop := dropped_from_outside(ruleset, host, hook, packet):
+                    return failed(
+                        Step.FIREWALL, firewall_problem(drop, packet, "the packets of clients", str(role))
+                    )
+    except (KeepaliveError, OSError) as error:
+        return untested(Step.FIREWALL, str(error))
+    return firewall_result(target.family)
+
+
+def _sockets(protocol: Protocol) -> Iterator[Endpoint]:
+    """Yield the listening sockets. Addresses are words of 32 bits in the byte order of the host."""
+    for suffix in ("", "6"):
+        with (
+            contextlib.suppress(FileNotFoundError),
+            (thread_net() / f"{protocol.name.lower()}{suffix}").open() as lines,
+        ):
+            for words in map(str.split, islice(lines, 1, None)):
+                if words[3] == LISTENING[protocol]:
+                    text, port = words[1].split(":")
+                    numbers = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
+                    address = ip_address(struct.pack(f"={len(numbers)}I", *numbers))
+                    yield Endpoint(getattr(address, "ipv4_mapped", None) or address, int(port, 16))
+                elif protocol is Protocol.TCP:  # listeners come first
+                    break
+
+
+def _listener(role: Role) -> Finding:
+    target = role.target
+    if role.protocol not in LISTENING or not target.port:
+        return untested(Step.LISTENER, "it is only known for one port of TCP or UDP")
+    bound = [each for each in _sockets(role.protocol) if each.port == target.port]
+    for each in bound:
+        is_wildcard = each.address.is_unspecified and each.address.version >= target.address.version
+        is_any = (
+            target.address.is_unspecified and each.family is target.family and not each.address.is_loopback
+        )
+        if is_wildcard or is_any or each == target:
+            return passed(Step.LISTENER, f"a socket listens on {each}")
+    place = f"port {target.port}" if target.address.is_unspecified else str(target)
+    evidence = f"only {', '.join(map(str, bound))} has the port" if bound else "no socket has the port"
+    remedy = f"let the application listen on {place}, or on all addresses"
+    return _critical(Step.LISTENER, role, "not_listening", f"nothing listens on {place}", evidence, remedy)
+
+
+def _way_back(host: Host, role: Role) -> Finding:
+    method = role.server.forwarding
+    if method is Forwarding.FNAT:
+        if not role.local:
+            return untested(Step.WAY_BACK, "the local addresses are not known; run the doctor on a node")
+        for address in role.local[:MAX_LOCAL_ADDRESSES]:
+            if host.route(address) is None:
+                what, remedy = "there is no route to a local address", f"ip route add {address} via NODE"
+                return _critical(Step.WAY_BACK, role, "no_return_route", what, str(address), remedy)
+        return passed(Step.WAY_BACK, "there are routes to the local addresses")
+    route = host.route(ANY_CLIENT[role.virtual.family])
+    if route is None:
+        gateway = role.nodes[0] if role.nodes and method is Forwarding.NAT else "GATEWAY"
+        remedy = f"ip route add default via {gateway}"
+        what = "only clients of some networks get answers"
+        return failed(
+            Step.WAY_BACK, Problem("no_return_route", what, str(role), "there is no default route", remedy)
+        )
+    evidence = f"the default route is {route}"
+    if method is not Forwarding.NAT:
+        if route.gateway not in (*role.nodes, role.virtual.address):
+            return passed(Step.WAY_BACK, evidence)
+        what = "the answers go through the node, which drops packets that come from its own address"
+        return _critical(
+            Step.WAY_BACK, role, "answers_lost", what, evidence, "ip route replace default via ROUTER"
+        )
+    if route.gateway in (*role.nodes, role.virtual.address):
+        return passed(Step.WAY_BACK, evidence)
+    beside = [node for node in role.nodes if host.subnet_of(node)]
+    if not beside:
+        return untested(Step.WAY_BACK, f"{evidence}, and has to lead through the node: see --node")
+    what, remedy = (
+        "the answers do not go through the node, which NAT needs",
+        f"ip route replace default via {beside[0]}",
+    )
+    return _critical(Step.WAY_BACK, role, "no_return_route", what, evidence, remedy)
+
+
+def _client_address(role: Role) -> Finding:
+    if role.server.forwarding is not Forwarding.FNAT:
+        return passed(Step.CLIENT_ADDRESS, "applications see it as source address")
+    if role.toa:
+        return passed(Step.CLIENT_ADDRESS, f"the TCP option is read by: {', '.join(role.toa)}")
+    if not role.expects_toa:
+        return passed(
+            Step.CLIENT_ADDRESS, "applications see the local addresses of the nodes: no TOA is loaded"
+        )
+    what, evidence = (
+        "applications see the nodes as their clients",
+        "neither a TOA module nor the program is loaded",
+    )
+    return failed(
+        Step.CLIENT_ADDRESS, Problem("toa_not_read", what, str(role), evidence, "keepalive-ctl toa load")
+    )

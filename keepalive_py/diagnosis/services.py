@@ -1,0 +1,84 @@
+"""The services of a configuration, as far as their packets are concerned. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.model import Config, Forwarding, Tunnel, VirtualServer
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.net import Address, Endpoint, family_of
+from keepalive_py.plan.desired import local_addresses, place_in, slots
+from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
+from keepalive_py.plan.table import ServiceKey
+
+TRANSLATED: Final = (Forwarding.NAT, Forwarding.FNAT)
+
+
+class Server(NamedTuple):
+    endpoint: Endpoint
+    forwarding: Forwarding
+    tunnel: Tunnel = Tunnel()
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """`table_key` differs from `key` if its group is served by fwmark. `local` has the local addresses of
+    FULLNAT, each with the interface to which the daemon adds it, or ""."""
+
+    vs: VirtualServer
+    key: ServiceKey
+    table_key: ServiceKey
+    servers: tuple[Server, ...]
+    local: Mapping[Address, str]
+
+    @property
+    def address(self) -> Address | None:
+        return None if self.key.endpoint is None else self.key.endpoint.address
+
+    def is_at(self, wanted: Endpoint) -> bool:
+        """Port 0 stands for any."""
+        own = self.key.endpoint
+        return own is not None and own.address == wanted.address and wanted.port in (0, own.port)
+
+    def name_of(self, server: Server) -> str:
+        return f"{server.endpoint} of {self.key}"
+
+
+def services_of(
+    config: Config, virtual_servers: Iterable[VirtualServer], marks: FwmarkAllocation = NO_MARKS
+) -> Iterator[Service]:
+    for vs in virtual_servers:
+        by_mark = marks.of_group(vs.group, vs.protocol) if vs.group is not None else ()
+        table_keys = {key.family: key for key in by_mark}
+        pool = local_addresses(vs, config)
+        for slot in slots(vs, config):
+            key = slot.service.key
+            servers = tuple(
+                Server(endpoint, rs.forwarding, rs.tunnel)
+                for rs in vs.real_servers
+                if (endpoint := place_in(slot, rs.endpoint, rs.forwarding)) is not None
+            )
+            local = {address: name for address, name in pool.items() if family_of(address) is key.family}
+            yield Service(vs, key, table_keys.get(key.family, key) if key.endpoint else key, servers, local)
+
+
+class ManagedAddresses:
+    """The virtual addresses that VRRP and the announcer add and remove. `named` are those that the
+    configuration lists one by one."""
+
+    def __init__(self, config: Config) -> None:
+        blocks = [
+            each for each in config.extensions.get("bgp_announcer", ()) if isinstance(each, BgpAnnouncer)
+        ]
+        self._prefixes = [prefix for block in blocks for prefix in block.prefixes]
+        self.vips = [vip for block in blocks for vip in block.vips]
+        self.named = {vip.address for vip in self.vips} | {
+            line.address
+            for instance in config.vrrp_instances.values()
+            for line in (*instance.virtual_addresses, *instance.excluded_addresses)
+        }
+
+    def __contains__(self, address: Address) -> bool:
+        return address in self.named or any(address in prefix for prefix in self._prefixes)
