@@ -5,6 +5,7 @@ is also known in a shallow clone and in an archive. The number of commits orders
 """
 
 import runpy
+import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -20,12 +21,12 @@ def git(*words: str) -> str:
 
 
 def version() -> str:
-    if (ROOT / ".git").exists():
+    if (ROOT / ".git").exists() and shutil.which("git"):
         commit = git("log", "-1", "--no-show-signature", "--format=%ct %H")
         count = git("rev-list", "--count", "HEAD")
     elif not ARCHIVED_COMMIT.startswith("$"):
         commit, count = ARCHIVED_COMMIT, "0"
-    elif VERSION_FILE.exists():  # a source distribution
+    elif VERSION_FILE.exists() and not (ROOT / ".git").exists():  # a source distribution
         return str(runpy.run_path(str(VERSION_FILE))["__version__"])
     else:
         return SERIES

@@ -14,7 +14,7 @@ from packaging.version import Version
 ROOT = Path(__file__).parents[2]
 
 
-def test_versions_rise(tmp_path):
+def test_versions_rise(tmp_path, monkeypatch):
     def shell(command, **variables):
         subprocess.run(command, shell=True, check=True, cwd=tmp_path, env=os.environ | variables)
 
@@ -45,3 +45,6 @@ def test_versions_rise(tmp_path):
     for older, newer in pairwise(versions):
         assert Version(older) < Version(newer)
         shell(f"dpkg --compare-versions {older}+debian13 lt {newer}+debian12")
+
+    monkeypatch.setenv("PATH", "/none")
+    assert version("full") == "0.2.0"  # a clone can be installed without git
