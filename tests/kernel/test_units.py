@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from lab.needs import lacking
-from lab.systemd import UNITS, Systemd
+from lab.systemd import PROGRAM_FILES, UNITS, Systemd
 from lab.topology import VIP, Topology
 from test_traffic import until_served_by
 
@@ -98,9 +98,11 @@ def systemd_alone(tmp_path: Path) -> Iterator[Systemd]:
 
 
 def install(systemd: Systemd, name: str, text: str) -> None:
-    """Write a unit that finds this interpreter's programs, which may be in a home directory."""
+    """Write a unit that finds this interpreter's programs, which may be in a home directory or in /tmp."""
     programs = f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"
-    text = text.replace("[Service]\n", f"[Service]\nEnvironment={programs}\n")
+    text = text.replace(
+        "[Service]\n", f"[Service]\nEnvironment={programs}\nBindReadOnlyPaths={' '.join(PROGRAM_FILES)}\n"
+    )
     systemd.write(f"{UNITS}/{name}", text.replace("ProtectHome=yes", "ProtectHome=read-only"))
     systemd.run("systemctl", "daemon-reload")
 

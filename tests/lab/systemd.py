@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 from keepalive_py.lab.namespace import LIMIT, Namespace
@@ -13,6 +15,9 @@ PROGRAM = Path("/usr/lib/systemd/systemd")
 UNITS = "/run/units"
 # Targets that units refer to. Debian's own would start the services of this machine.
 TARGETS = ("basic", "multi-user", "network-online", "shutdown", "sysinit")
+
+# The checkout and the interpreter's environment, which may be in /tmp or on another file system.
+PROGRAM_FILES = (str(Path(__file__).resolve().parents[2]), sys.prefix)
 
 # This machine's files with a layer in memory above them: nothing that happens inside changes the machine.
 BOOT = f"""
@@ -25,6 +30,9 @@ mount -t cgroup2 cgroup root/sys/fs/cgroup
 mount --rbind /dev root/dev
 mount -t tmpfs -o mode=755 run root/run
 mount -t tmpfs tmp root/tmp
+for each in {shlex.join(PROGRAM_FILES)}; do
+    mkdir -p "root$each" && mount --bind -o ro "$each" "root$each"
+done
 mkdir root{UNITS}
 for target in {" ".join(TARGETS)}; do
     printf '[Unit]\\nDefaultDependencies=no\\n' >root{UNITS}/$target.target
