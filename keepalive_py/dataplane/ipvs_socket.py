@@ -24,6 +24,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 
 GENERIC_NETLINK, IPVS = IPVS_FEATURES = ("generic netlink", "IPVS")
 MODULE: Final = "ip_vs"
+HASH_BITS: Final = 20  # for a million sessions; it takes 8 MB
 MAX_DUMP_ATTEMPTS: Final = 3
 
 T = TypeVar("T")
@@ -73,9 +74,9 @@ class IpvsSocket:
         return self._opened.commands
 
     async def _bind_family(self) -> None:
+        if not _is_loaded():  # first, since the question for the family loads it with a small table
+            await modules.load(MODULE, conn_tab_bits=HASH_BITS)
         if self._opened.bind_family(wire.FAMILY_NAME):
-            return
-        if await modules.load(MODULE) and self._opened.bind_family(wire.FAMILY_NAME):
             return
         if await modules.exists(MODULE):
             hint = PRIVILEGE if os.geteuid() else "see the kernel's log for the reason"
@@ -136,6 +137,10 @@ class IpvsSocket:
                     continue
                 await time_slice.checkpoint()
         return decoded
+
+
+def _is_loaded() -> bool:
+    return os.path.exists("/proc/net/ip_vs")
 
 
 def _kernel_error(action: str, error: NetlinkError) -> KernelError:

@@ -12,9 +12,20 @@ MODPROBE = Path("/proc/sys/kernel/modprobe")
 MODPROBE_TIMEOUT = 10.0  # s
 
 
-async def load(module: str) -> bool:
-    """Load a kernel module, and return whether that succeeded."""
-    return await _modprobe(module)
+async def load(module: str, **defaults: int) -> bool:
+    """Load a kernel module, and return whether that succeeded. `defaults` are for the parameters that neither
+    modprobe.d(5) nor the kernel's command line sets."""
+    configured = await _describe_loading(module) if defaults else ""
+    parameters = (f"{name}={value}" for name, value in defaults.items() if f" {name}=" not in configured)
+    return await _modprobe(module, *parameters)
+
+
+async def _describe_loading(module: str) -> str:
+    try:
+        result = await run([_program(), "--show-depends", module], MODPROBE_TIMEOUT)
+    except OSError:
+        return ""
+    return result.out.decode(errors="replace")
 
 
 async def exists(module: str) -> bool:

@@ -98,7 +98,7 @@ def _no_ipvs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(GenericNetlink, "bind_family", lambda self, name: False)
 
 
-async def no(module: str) -> bool:
+async def no(module: str, **defaults: int) -> bool:
     return False
 
 
@@ -152,11 +152,12 @@ async def test_no_descriptors_is_trouble_and_no_lack_of_ipvs(
 async def test_a_module_is_loaded_when_the_family_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     loaded: list[str] = []
 
-    async def load(module: str) -> bool:
+    async def load(module: str, **defaults: int) -> bool:
         loaded.append(module)
         return True
 
     monkeypatch.setattr(modules, "load", load)
+    monkeypatch.setattr("keepalive_py.dataplane.ipvs_socket._is_loaded", lambda: False)
     monkeypatch.setattr(GenericNetlink, "bind_family", lambda self, name: bool(loaded))
     monkeypatch.setattr(GenericNetlink, "ask", lambda self, command: memoryview(bytes(4)))
     plane = IpvsDataplane()
