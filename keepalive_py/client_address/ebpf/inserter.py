@@ -38,6 +38,10 @@ CHECK_INTERVAL: Final = 10.0  # seconds between two searches for new interfaces 
 FILE: Final = Format("toa_insertion.json", 2)
 FILTER_NAME: Final = "keepalive_py"
 KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
+PROGRAMS: Final = {  # for Ethernet and for tunnels
+    filters.INGRESS: ("toa_ethernet", "toa_tunnel"),
+    filters.EGRESS: ("toa_out", "toa_tunnel_out"),
+}
 
 
 def insert_block(config: Config) -> ToaInsert | None:
@@ -99,6 +103,7 @@ class OptionInserter(Component):
         if self._program is None:
             self._program = InsertProgram()
         self._program.block = block
+        self._program.has_syn_proxy = any(vs.syn_proxy for vs in config.virtual_servers)
         self._program.configured |= services
         await self._update(self._program)
         if self._task is None:
@@ -127,7 +132,7 @@ class OptionInserter(Component):
         if program is None:
             return {}
         return {
-            "interfaces": sorted(interface.name for interface in program.attached),
+            "interfaces": sorted(interface.name for interface in tuple(program.attached)),
             "services": len(program.services),
             "trouble": self._error,
             "counters": {name: sum(values) for name, values in program.counters().items()},
@@ -188,33 +193,42 @@ class InsertProgram:
 
     def __init__(self) -> None:
         self.block = ToaInsert()
+        self.has_syn_proxy = False
         self.configured: set[Endpoint] = set()
         self.services: set[Endpoint] = set()
         self.attached: set[filters.Interface] = set()
+        self._at_egress: set[filters.Interface] | None = None  # None: an earlier process may have left some
         self.absent: list[str] = []  # configured interfaces that cannot have a filter
         self._loaded: programs.LoadedPrograms | None = None
 
     def update(self) -> list[str]:
         """Load the program, give it the services and attach it where it is missing. Return the names of these
         interfaces. Raises KeepaliveError, OSError."""
-        if self._loaded is None:
-            self._loaded = programs.load("toa_insert")
-        self._set_services(self._loaded, set(self.configured))
+        loaded = self._load()
+        self._set_services(loaded, set(self.configured))
         kind4, kind6 = self.block.option_kind, self.block.option_kind_ipv6 or self.block.option_kind
-        self._loaded.maps["settings"][bytes(4)] = struct.pack("BBxxI", kind4, kind6, self.block.mtu)
+        settings = struct.pack("BB?xI", kind4, kind6, self.has_syn_proxy, self.block.mtu)
+        loaded.maps["settings"][bytes(4)] = settings
         found = filters.interfaces()
         names = set(self.block.interfaces)
         wanted = {interface for interface in found if not names or interface.name in names}
-        filters.detach(self.attached - wanted)
-        present = filters.find_attached(self.attached & wanted)
-        self.attached = {interface for interface in self.attached & wanted if interface.ifindex in present}
-        missing = sorted(wanted - self.attached)
-        for interface in missing:
-            program = self._loaded.programs["toa_tunnel" if interface.is_tunnel else "toa_ethernet"]
-            filters.attach(interface, program, FILTER_NAME)
-            self.attached.add(interface)
+        if self._at_egress is None:
+            filters.detach([] if self.has_syn_proxy else found, filters.EGRESS)
+            self._at_egress = set()
+        _attach(loaded, filters.EGRESS, self._at_egress, set(found if self.has_syn_proxy else ()))
+        missing = _attach(loaded, filters.INGRESS, self.attached, wanted)
         self.absent = sorted(names - {interface.name for interface in wanted})
         return [interface.name for interface in missing]
+
+    def _load(self) -> programs.LoadedPrograms:
+        """Load the programs for the egress only when they are needed."""
+        egress = PROGRAMS[filters.EGRESS]
+        if self._loaded is None:
+            self._loaded = programs.load("toa_insert", without=egress)
+        if self.has_syn_proxy and egress[0] not in self._loaded.programs:
+            more = programs.load("toa_insert", self._loaded.maps, without=PROGRAMS[filters.INGRESS])
+            self._loaded = programs.LoadedPrograms({**self._loaded.programs, **more.programs}, more.maps)
+        return self._loaded
 
     def _set_services(self, loaded: programs.LoadedPrograms, configured: set[Endpoint]) -> None:
         services = loaded.maps["services"]
@@ -227,7 +241,9 @@ class InsertProgram:
 
     def remove(self) -> None:
         """Remove the filters, also those of an earlier process, and unload the program."""
-        filters.detach(filters.interfaces())
+        found = filters.interfaces()
+        for direction in PROGRAMS:
+            filters.detach(found, direction)
         if self._loaded is not None:
             self._loaded.close()
             self._loaded = None
@@ -236,6 +252,24 @@ class InsertProgram:
         if self._loaded is None:
             return {}
         return read_counters(self._loaded.maps["counters"], INSERT_COUNTERS)
+
+
+def _attach(
+    loaded: programs.LoadedPrograms,
+    direction: int,
+    attached: set[filters.Interface],
+    wanted: set[filters.Interface],
+) -> list[filters.Interface]:
+    """Make `attached` the wanted interfaces, and return those that lacked the filter."""
+    filters.detach(attached - wanted, direction)
+    present = filters.find_attached(attached & wanted, direction)
+    attached &= {interface for interface in wanted if interface.ifindex in present}
+    missing = sorted(wanted - attached)
+    for interface in missing:
+        program = loaded.programs[PROGRAMS[direction][interface.is_tunnel]]
+        filters.attach(interface, program, FILTER_NAME, direction)
+        attached.add(interface)
+    return missing
 
 
 def _key(endpoint: Endpoint) -> bytes:

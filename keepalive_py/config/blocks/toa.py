@@ -277,9 +277,9 @@ class ToaInsert:
     mtu: int = keyword(
         "mtu",
         Integer(576, 65535),
-        default=1500,
+        default=1280,
         unit="bytes",
-        doc="Largest packet on the way to the real servers. Larger ones are sent without the option.",
+        doc="Largest packet that gets the option; at most the MTU of the way to the real servers.",
     )
     where: Span | None = field(default=None, compare=False)
 

@@ -1,8 +1,8 @@
-"""Attaches an eBPF program to the ingress of interfaces, as a filter of tc(8).
+"""Attaches an eBPF program to the ingress or egress of interfaces, as a filter of tc(8).
 
-An interface has at most one filter of ours, known by priority and handle. Replacing it is atomic: a packet
-meets the old or the new program. Filters of others stay and see all packets. The functions block and raise
-KernelError, WireError or OSError.
+An interface has at most one filter of ours in each direction, known by priority and handle. Replacing it is
+atomic: a packet meets the old or the new program. Filters of others stay and see all packets. The functions
+block and raise KernelError, WireError or OSError.
 """
 
 from __future__ import annotations
@@ -17,10 +17,13 @@ from keepalive_py.kernel.links import iproute
 if TYPE_CHECKING:
     from pyroute2 import IPRoute
 
-INGRESS: Final = 0xFFFFFFF2  # TC_H_MIN_INGRESS of the qdisc clsact, see linux/pkt_sched.h
+INGRESS, EGRESS = (
+    0xFFFFFFF2,
+    0xFFFFFFF3,
+)  # TC_H_MIN_INGRESS and _EGRESS of the qdisc clsact, see linux/pkt_sched.h
 PRIORITY: Final = 49  # after filters that want to be first, before most others, whose default is 49152
 HANDLE: Final = 0x746F61
-PLACE: Final[dict[str, Any]] = {"parent": INGRESS, "prio": PRIORITY, "protocol": 3}  # ETH_P_ALL
+PLACE: Final[dict[str, Any]] = {"prio": PRIORITY, "protocol": 3}  # ETH_P_ALL
 IFF_UP, IFF_LOOPBACK = 0x1, 0x8
 ETHERNET: Final = 1  # ARPHRD_ETHER, linux/if_arp.h
 WITHOUT_HEADER: Final = (
@@ -67,11 +70,11 @@ def _is_in_vrf(link: object) -> bool:
     return link.get_nested("IFLA_LINKINFO", "IFLA_INFO_SLAVE_KIND") == "vrf"  # type: ignore[attr-defined, no-any-return]
 
 
-def attach(interface: Interface, program: int, name: str) -> None:
+def attach(interface: Interface, program: int, name: str, direction: int = INGRESS) -> None:
     """Attach the program, in place of one that an earlier process has attached."""
     with iproute(f"attach {name} to {interface.name}") as route:
         _add_qdisc(route, interface.ifindex)
-        place = PLACE | {"fd": program, "name": name, "direct_action": True}
+        place = PLACE | {"parent": direction, "fd": program, "name": name, "direct_action": True}
         route.tc("replace-filter", "bpf", interface.ifindex, HANDLE, **place)
 
 
@@ -85,23 +88,23 @@ def _add_qdisc(route: IPRoute, index: int) -> None:
             raise
 
 
-def detach(interfaces: Iterable[Interface]) -> None:
+def detach(interfaces: Iterable[Interface], direction: int = INGRESS) -> None:
     """Remove our filter. The qdisc stays: others may use it."""
     for interface in interfaces:
         try:
             with iproute(f"remove the filter of {interface.name}") as route:
-                route.tc("del-filter", "bpf", interface.ifindex, HANDLE, **PLACE)
+                route.tc("del-filter", "bpf", interface.ifindex, HANDLE, parent=direction, **PLACE)
         except KernelError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EINVAL):
                 raise
 
 
-def find_attached(interfaces: Iterable[Interface]) -> set[int]:
+def find_attached(interfaces: Iterable[Interface], direction: int = INGRESS) -> set[int]:
     """Return the indexes of the interfaces that have our filter."""
     found = set()
     for interface in interfaces:
         with iproute(f"read the filters of {interface.name}") as route:
-            filters = route.get_filters(index=interface.ifindex, parent=INGRESS)
+            filters = route.get_filters(index=interface.ifindex, parent=direction)
             if any(each["handle"] == HANDLE and each["info"] >> 16 == PRIORITY for each in filters):
                 found.add(interface.ifindex)
     return found

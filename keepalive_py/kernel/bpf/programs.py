@@ -13,7 +13,7 @@ import json
 import os
 import resource
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -46,6 +46,8 @@ class Kind(NamedTuple):
 KINDS: Final[Mapping[str, Kind]] = {
     "toa_ethernet": Kind(3, 0),
     "toa_tunnel": Kind(3, 0),
+    "toa_out": Kind(3, 0),
+    "toa_tunnel_out": Kind(3, 0),
     "toa_accept": Kind(13, 3),
     "toa_peer4": Kind(18, 29),
     "toa_peer6": Kind(18, 30),
@@ -77,9 +79,11 @@ def names(file: str) -> set[str]:
     return set(compiled()[file]["programs"])
 
 
-def load(file: str, existing: Mapping[str, Map] | None = None) -> LoadedPrograms:
-    """Load the programs of a source file, such as `toa_insert`, with the maps in `existing` that
-    still fit, and new ones. Raises KernelError, FeatureMissing."""
+def load(
+    file: str, existing: Mapping[str, Map] | None = None, *, without: Collection[str] = ()
+) -> LoadedPrograms:
+    """Load the programs of a source file, such as `toa_insert`, but those in `without`, with the maps in
+    `existing` that still fit, and new ones. Raises KernelError, FeatureMissing."""
     content = compiled()[file]
     _raise_memory_limit()
     maps: dict[str, Map] = {}
@@ -90,6 +94,8 @@ def load(file: str, existing: Mapping[str, Map] | None = None) -> LoadedPrograms
             fits = old is not None and old.shape == tuple(numbers[:3])
             maps[name] = old if old is not None and fits else syscall.create_map(name, *numbers)
         for name, program in content["programs"].items():
+            if name in without:
+                continue
             code = _with_maps(base64.b64decode(program["code"]), program["maps"], maps)
             programs[name] = syscall.load_program(
                 name, KINDS[name].program, KINDS[name].attach, code, content["license"]

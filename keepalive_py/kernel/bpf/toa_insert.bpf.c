@@ -10,6 +10,10 @@
  * Options of these kinds that the client sent are made unreadable in all segments. With out-of-order data a
  * client can make the server create its socket from any segment.
  *
+ * The SYN and the ACK that the kernel's SYN proxy sends pass no ingress, and get the option at the egress, where
+ * they have a local address already. The proxy sends its SYN while it handles the client's ACK, on the same CPU
+ * and with the numbers of that ACK.
+ *
  * Room is made at the end of the packet, and the data move. bpf_skb_adjust_room() would move the TCP header,
  * and the kernel would then complete an unfinished checksum (CHECKSUM_PARTIAL: veth, virtio) at the old place. */
 #include "toa.h"
@@ -25,6 +29,8 @@ enum {
 	OBSOLETE_KIND = 11,    /* CC of RFC 1644: receivers skip it */
 	IPV4_MORE_FRAGMENTS = 0x2000,
 	IPV4_OFFSET = 0x1fff,
+	MIN_MTU_V4 = 576,
+	MIN_MTU_V6 = 1280,
 };
 
 /* The order of the counters is that of INSERT_COUNTERS in client_address/ebpf/counters.py. */
@@ -42,21 +48,28 @@ struct flow {
 struct handshake {
 	__u32 seq; /* of the client's first byte */
 	__u32 ack; /* what the first segment acknowledges, if ack_known */
-	__u32 ack_known;
+	__u16 ack_known, has_sent_data;
+};
+struct client {
+	struct address address;
+	__be16 port, padding;
+	__u32 seq, ack; /* of its last segment */
 };
 struct settings {
-	__u8 kind4, kind6, padding[2];
+	__u8 kind4, kind6, has_syn_proxy, padding;
 	__u32 mtu;
 };
 struct scratch {
 	__u8 old[64], new[64];
 	__u32 position, forged, complete;
+	struct client last; /* that sent an ACK on this CPU */
 	__u8 moved[MAX_MOVED];
 };
 
 /* Preallocated: without it an insertion can fail with ENOMEM while the map grows fast. */
 MAP(services, BPF_MAP_TYPE_HASH, sizeof(struct service), 4, 16384);
 MAP(flows, BPF_MAP_TYPE_LRU_HASH, sizeof(struct flow), sizeof(struct handshake), 65536);
+MAP(proxied, BPF_MAP_TYPE_LRU_HASH, sizeof(struct flow), sizeof(struct client), 16384); /* by translated ends */
 MAP(settings, BPF_MAP_TYPE_ARRAY, 4, sizeof(struct settings), 1);
 MAP(scratch, BPF_MAP_TYPE_PERCPU_ARRAY, 4, sizeof(struct scratch), 1);
 MAP(counters, BPF_MAP_TYPE_PERCPU_ARRAY, 4, 8, COUNTER_COUNT);
@@ -112,6 +125,16 @@ INLINE bool read_ipv6(struct __sk_buff *skb, struct packet *packet)
 	return next == IPPROTO_TCP;
 }
 
+INLINE bool read_ip(struct __sk_buff *skb, struct packet *packet)
+{
+	if (skb->protocol == htons(ETH_P_IP)) {
+		packet->version = 4;
+		return read_ipv4(skb, packet);
+	}
+	packet->version = 6;
+	return skb->protocol == htons(ETH_P_IPV6) && read_ipv6(skb, packet);
+}
+
 /* Returns whether the server can create its socket from this segment. */
 INLINE bool starts_connection(struct packet *packet)
 {
@@ -127,7 +150,14 @@ INLINE bool starts_connection(struct packet *packet)
 		handshake->ack = packet->tcp.ack_seq;
 		handshake->ack_known = 1;
 	}
-	return handshake->ack == packet->tcp.ack_seq;
+	if (handshake->ack != packet->tcp.ack_seq) return false;
+	if (packet->end == packet->tcp_offset + packet->header_length) return true;
+
+	/* Data that are sent again may have been too large with the option, and would be lost for ever. */
+	bool is_repeated = handshake->has_sent_data;
+	__u32 room = packet->version == 4 ? MIN_MTU_V4 - LENGTH_V4 : MIN_MTU_V6 - LENGTH_V6;
+	handshake->has_sent_data = 1;
+	return !is_repeated || packet->end - packet->ip_offset <= room;
 }
 
 INLINE bool is_reserved(__u8 kind, const struct settings *settings)
@@ -252,6 +282,19 @@ INLINE int add_option(struct __sk_buff *skb, struct packet *packet, struct scrat
 	return insert_option(skb, packet, scratch, option, size);
 }
 
+INLINE void add_client(struct __sk_buff *skb, struct packet *packet, struct scratch *scratch,
+		       const struct settings *settings, const struct address *address, __be16 port)
+{
+	if (packet->version == 4) {
+		__u32 option[2] = { htonl(settings->kind4 << 24 | LENGTH_V4 << 16 | ntohs(port)), address->word[3] };
+		count(&counters, add_option(skb, packet, scratch, option, LENGTH_V4));
+	} else {
+		__u32 option[5] = { htonl(settings->kind6 << 24 | LENGTH_V6 << 16 | ntohs(port)) };
+		__builtin_memcpy(option + 1, address, 16);
+		count(&counters, add_option(skb, packet, scratch, option, LENGTH_V6));
+	}
+}
+
 INLINE int drop(void)
 {
 	count(&counters, REFUSED);
@@ -263,15 +306,7 @@ INLINE int handle(struct __sk_buff *skb, const __u32 ip_offset)
 {
 	struct packet packet = { .ip_offset = ip_offset };
 	__u32 zero = 0;
-	if (skb->protocol == htons(ETH_P_IP)) {
-		packet.version = 4;
-		if (!read_ipv4(skb, &packet)) return TC_ACT_UNSPEC;
-	} else if (skb->protocol == htons(ETH_P_IPV6)) {
-		packet.version = 6;
-		if (!read_ipv6(skb, &packet)) return TC_ACT_UNSPEC;
-	} else {
-		return TC_ACT_UNSPEC;
-	}
+	if (!read_ip(skb, &packet)) return TC_ACT_UNSPEC;
 	struct scratch *own = map_lookup(&scratch, &zero);
 	struct settings *configured = map_lookup(&settings, &zero);
 	if (!own || !configured) return TC_ACT_UNSPEC;
@@ -290,21 +325,50 @@ INLINE int handle(struct __sk_buff *skb, const __u32 ip_offset)
 	packet.flow.client_port = packet.tcp.source;
 	packet.flow.port = packet.tcp.dest;
 	if (packet.header_length > TCP_HEADER && !remove_forged(skb, &packet, configured, own)) return drop();
+	if (configured->has_syn_proxy)
+		own->last = (struct client){ packet.flow.client, packet.tcp.source, 0, ntohl(packet.tcp.seq),
+					     ntohl(packet.tcp.ack_seq) };
 
 	/* No room on the way, or merged by GRO: the SYN and the ACK of the handshake had the option. */
 	__u32 size = packet.version == 4 ? LENGTH_V4 : LENGTH_V6;
 	if (skb->gso_size || packet.is_fragment || packet.end - packet.ip_offset + size > configured->mtu)
 		return TC_ACT_UNSPEC;
 	if (!starts_connection(&packet)) return TC_ACT_UNSPEC;
-	if (packet.version == 4) {
-		__u32 option[2] = { htonl(configured->kind4 << 24 | LENGTH_V4 << 16 | ntohs(packet.tcp.source)),
-				    packet.flow.client.word[3] };
-		count(&counters, add_option(skb, &packet, own, option, LENGTH_V4));
+	add_client(skb, &packet, own, configured, &packet.flow.client, packet.tcp.source);
+	return TC_ACT_UNSPEC;
+}
+
+INLINE int handle_egress(struct __sk_buff *skb, const __u32 ip_offset)
+{
+	struct packet packet = { .ip_offset = ip_offset };
+	__u32 zero = 0;
+	if (skb->ingress_ifindex || skb->sk || !read_ip(skb, &packet)) return TC_ACT_UNSPEC;
+	struct scratch *own = map_lookup(&scratch, &zero);
+	struct settings *configured = map_lookup(&settings, &zero);
+	if (!own || !configured) return TC_ACT_UNSPEC;
+	FORGET_VALUE(packet.tcp_offset, &own->position);
+	if (packet.tcp_offset > 256 || skb_load_bytes(skb, packet.tcp_offset, &packet.tcp, sizeof packet.tcp))
+		return TC_ACT_UNSPEC;
+	packet.header_length = packet.tcp.doff * 4;
+	if (packet.tcp.rst || packet.tcp.syn == packet.tcp.ack || packet.end != packet.tcp_offset + packet.header_length)
+		return TC_ACT_UNSPEC;
+	packet.flow.client_port = packet.tcp.source;
+	packet.flow.port = packet.tcp.dest;
+
+	__u32 first_byte = ntohl(packet.tcp.seq) + packet.tcp.syn;
+	struct client *client = &own->last;
+	if (packet.tcp.syn) {
+		/* The SYN has the cookie in place of an acknowledgement. A window probe, which is one byte behind the
+		 * ACK, has it repeated. */
+		if (!client->port || ntohl(packet.tcp.ack_seq) + 1 != client->ack || first_byte - client->seq > 1)
+			return TC_ACT_UNSPEC;
+		client->seq = first_byte;
+		map_update(&proxied, &packet.flow, client, BPF_ANY);
 	} else {
-		__u32 option[5] = { htonl(configured->kind6 << 24 | LENGTH_V6 << 16 | ntohs(packet.tcp.source)) };
-		__builtin_memcpy(option + 1, &packet.flow.client, 16);
-		count(&counters, add_option(skb, &packet, own, option, LENGTH_V6));
+		client = map_lookup(&proxied, &packet.flow);
+		if (!client || client->seq != first_byte) return TC_ACT_UNSPEC;
 	}
+	add_client(skb, &packet, own, configured, &client->address, client->port);
 	return TC_ACT_UNSPEC;
 }
 
@@ -317,6 +381,16 @@ SEC("tc/ethernet") int toa_ethernet(struct __sk_buff *skb)
 SEC("tc/tunnel") int toa_tunnel(struct __sk_buff *skb)
 {
 	return handle(skb, 0);
+}
+
+SEC("tc/ethernet_out") int toa_out(struct __sk_buff *skb)
+{
+	return handle_egress(skb, ETH_HLEN);
+}
+
+SEC("tc/tunnel_out") int toa_tunnel_out(struct __sk_buff *skb)
+{
+	return handle_egress(skb, 0);
 }
 
 char license_text[] SEC("license") = "Apache-2.0";

@@ -34,11 +34,12 @@ class Kernel:
     def __init__(self) -> None:
         self.links = [Interface(2, "eth0", is_tunnel=False), Interface(3, "tun0", is_tunnel=True)]
         self.filters: dict[str, int] = {}
+        self.egress: dict[str, int] = {}
         self.maps: dict[str, Any] = {"services": {}, "settings": {}, "counters": self}
-        self.programs = {"toa_ethernet": 7, "toa_tunnel": 8}
+        self.programs = {"toa_ethernet": 7, "toa_tunnel": 8, "toa_out": 9, "toa_tunnel_out": 10}
         self.error: Exception | None = None
 
-    def load(self, _file: str) -> Kernel:
+    def load(self, _file: str, *_maps: Any, without: Any) -> Kernel:
         if self.error is not None:
             raise self.error
         return self
@@ -52,15 +53,18 @@ class Kernel:
     def interfaces(self) -> list[Interface]:
         return self.links
 
-    def find_attached(self, interfaces: set[Interface]) -> set[int]:
-        return {interface.ifindex for interface in interfaces if interface.name in self.filters}
+    def at(self, direction: int) -> dict[str, int]:
+        return self.egress if direction == inserter.filters.EGRESS else self.filters
 
-    def attach(self, interface: Interface, program: int, _name: str) -> None:
-        self.filters[interface.name] = program
+    def find_attached(self, interfaces: set[Interface], direction: int) -> set[int]:
+        return {interface.ifindex for interface in interfaces if interface.name in self.at(direction)}
 
-    def detach(self, interfaces: set[Interface]) -> None:
+    def attach(self, interface: Interface, program: int, _name: str, direction: int) -> None:
+        self.at(direction)[interface.name] = program
+
+    def detach(self, interfaces: set[Interface], direction: int) -> None:
         for interface in interfaces:
-            self.filters.pop(interface.name, None)
+            self.at(direction).pop(interface.name, None)
 
 
 @pytest.fixture
@@ -146,4 +150,14 @@ async def test_a_missing_interface_does_not_prevent_the_others(kernel: Kernel, t
 
     assert kernel.filters == {"eth0": 7}
     assert "eth9" in component.status()["trouble"]
+    await component.close(keep_table=False)
+
+
+async def test_only_syn_proxy_needs_a_program_at_the_egress(kernel, tmp_path):
+    component = daemon(tmp_path)
+    for line, egress in (("syn_proxy", {"eth0": 9, "tun0": 10}), ("", {})):
+        config = config_of(INSERT + GROUP + service(WEB).replace("protocol", f"{line}\n protocol"))
+        await component.prepare(config)
+        await component.configure(config)
+        assert kernel.egress == egress
     await component.close(keep_table=False)
