@@ -57,6 +57,7 @@ def configuration(method: str, blocks: str, sessions: int) -> str:
     servers = "".join(f" real_server {address} 80 {{\n }}\n" for address in SERVERS)
     pool = " laddr_group_name pool\n" if method == "FNAT" else ""
     return (
+        f"global_defs {{\n expected_sessions {sessions}\n}}\n"
         f"{blocks}local_address_group pool {{\n 10.200.0.1-10.200.0.4\n}}\n"
         f"virtual_server {VIP} 80 {{\n lvs_sched rr\n lvs_method {method}\n protocol TCP\n{pool}{servers}}}\n"
     )

@@ -105,7 +105,7 @@ STATUS_CODES = st.lists(st.integers(100, 599), min_size=2, max_size=6).map(
 )
 BY_KIND: dict[type[Kind], Values] = {
     value_types.Integer: lambda kind: (
-        st.integers(kind.low, kind.high) | st.integers(max(kind.low, 0), min(kind.high, 9))
+        st.integers(kind.low, kind.high) | st.integers(max(kind.low, 0), min(kind.high, max(kind.low, 9)))
     ),
     value_types.Seconds: lambda kind: seconds(kind.low, kind.high),
     MethodWords: lambda kind: st.sampled_from(list(kind.values.values())),

@@ -104,6 +104,8 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "toa_insert_healthy": (GAUGE, "Whether packets of all configured interfaces get the client's address."),
     "toa_insert_services": (GAUGE, "FULLNAT services whose packets get the client's address."),
     "toa_insert_packets_total": (COUNTER, "Packets for them that were changed or dropped, by result."),
+    "syn_proxy_services_above_rate": (GAUGE, "Services that have sent SYN cookies in the last 30 s."),
+    "syn_proxy_events_total": (COUNTER, "SYNs that got a cookie, and ACKs with a valid or another one."),
     # session replication
     "replication_member_connected": (GAUGE, "Whether this node is connected to the member."),
     "replication_delay_seconds": (GAUGE, "Time until the member had processed what this node sent."),
@@ -206,6 +208,10 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
     vrrp_metrics(out, state["vrrp"].get("instances", ()))
     if state["client_addresses"]:
         client_address_metrics(out, state["client_addresses"])
+    if proxy := state["syn_proxy"]:
+        out.add("syn_proxy_services_above_rate", proxy["services_above_rate"])
+        for event, count in proxy["counters"].items():
+            out.add("syn_proxy_events_total", count, labelled(event=event))
     if state["session_replication"]:
         replication_metrics(out, state["session_replication"])
     if state["cluster"]:

@@ -34,6 +34,8 @@ from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.nftables.component import NftablesOptions
+from keepalive_py.dataplane.session_rules.component import SessionRules
+from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.health.events import Event
 from keepalive_py.node.component import Node
@@ -181,6 +183,8 @@ def create_components(
         settings,
         FormerDataplane(dataplane, state),
         NftablesOptions(dataplane.name),
+        SessionRules(dataplane, lambda: balancer.desired.fwmarks),
+        TableSizes(dataplane.name),
         # Before the announcer, which may wait for a drain: the addresses decide which services are checked.
         HaSuspend(balancer),
         modules,  # before the announcer, which asks for their state

@@ -44,6 +44,7 @@ from keepalive_py.daemon.status.snapshot import (
     virtual_server,
 )
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
+from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
@@ -117,6 +118,7 @@ class ControlBackend:
             "problems": [problem.as_json() for problem in self._components.problems()],
             "modules": {name: module["state"] for name, module in modules.items()},
             "client_addresses": status[OptionInserter.name],
+            "syn_proxy": status[SessionRules.name] or None,
             "local_addresses_full": status[LocalAddresses.name].get("full", []),
             "session_replication": status[SessionReplicator.name] or None,
             "config_files": list(self._context.config.files),

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, attribute
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, TableCodec
 from keepalive_py.kernel.nft_socket import NfTables
 
@@ -54,6 +55,17 @@ class NamedTable(NfTables):
         if self.exists():
             self.transact(self.codec.deletion())
 
+    def reconcile_with(self, wanted: Objects) -> None:
+        """Make the table have just these objects. If only elements differ, the sets that packets fill keep
+        theirs."""
+        found = self.listing()
+        frame = Objects(wanted.chains, wanted.sets, {}, wanted.timeouts)
+        if found.has(frame) and found.chains.keys() == wanted.chains.keys():
+            frame.elements = found.sets
+            self.transact(list(self.codec.changes(frame, wanted)))
+        else:
+            self.transact([*self.codec.replacement(), *self.codec.changes(Objects(), wanted)])
+
     def listing(self) -> Listing:
         tables = self.describe(nft.GET_TABLE)
         found = Listing(any(not int.from_bytes(table[2]) & objects.TABLE_DORMANT for table in tables))
@@ -75,6 +87,21 @@ class NamedTable(NfTables):
         for body in self._dump(self.codec.dump(kind)):
             if nft.is_ours(body, self.name):
                 yield dict(nft.attributes(body))
+
+    def flowtables_for_translated(self) -> set[tuple[str, str]]:
+        """Return table and name of the flowtables, in all tables, to which a rule adds connections without
+        excluding those with source NAT."""
+
+        def dump(kind: int, table: bytes = b"") -> Iterator[dict[int, bytes]]:
+            request = nft.message(kind, NLM_F_DUMP, table and attribute(1, table), family=0)
+            return (dict(nft.attributes(body)) for body in self._dump(request))
+
+        return {
+            (nft.text_of(table), name)
+            for table in {each[1] for each in dump(objects.GET_FLOWTABLE)}
+            for rule in dump(nft.GET_RULE, table=table)
+            if (name := objects.decode_offload(rule.get(4, b"")))
+        }
 
     def elements(self, name: str) -> Elements:
         elements: Elements = {}

@@ -213,9 +213,11 @@ class Story:
     def it_is_killed_and_started(self) -> None:
         self.daemon.end(signal.SIGKILL)
         self.load.lives()
-        rules = self.lab.node.output(["nft", "-a", "list", "ruleset"])
+        # Without the elements that packets add.
+        listing = ["sh", "-c", "nft -a --terse list ruleset; nft -a list table inet keepalive_py"]
+        rules = self.lab.node.output(listing)
         self.start()
-        assert self.lab.node.output(["nft", "-a", "list", "ruleset"]) == rules, "the same, not equal ones"
+        assert self.lab.node.output(listing) == rules, "the same, not equal ones"
 
     def it_is_killed_and_finds_another_file(self) -> None:
         self.daemon.end(signal.SIGKILL)

@@ -32,7 +32,6 @@ __all__ = [
 
 DPVS: Final = "works with DPVS only"
 LIMITED_KEYWORDS: Final[Mapping[str, tuple[str, str]]] = {  # field: keyword, where it works
-    "syn_proxy": ("syn_proxy", "works on a FULLNAT kernel and with DPVS only"),
     "established_timeout": ("est_timeout", DPVS),
     "bps": ("bps", DPVS),
     "limit_proportion": ("limit_proportion", DPVS),
@@ -96,7 +95,7 @@ class FullnatKeywords:
         Flag(),
         default=False,
         since="ours",
-        doc="Complete the handshake with the client before a server is contacted. FULLNAT kernels and DPVS.",
+        doc="Complete the handshake with the client before a server is contacted. See syn_proxy_rate.",
     )
     established_timeout: int = keyword(
         "est_timeout",

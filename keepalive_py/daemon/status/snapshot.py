@@ -27,6 +27,7 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.drift import MAX_SHOWN
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError
+from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.checker_state import CheckerState
@@ -99,6 +100,7 @@ def sections(context: SnapshotContext) -> Json:
         "vrrp": status[VrrpComponent.name],
         "modules": status[ModuleKeeper.name],
         "client_addresses": status[OptionInserter.name],
+        "syn_proxy": status[SessionRules.name] or None,
         "local_addresses": {
             "groups": {name: [str(span) for span in group.addresses] for name, group in groups},
             **status[LocalAddresses.name],

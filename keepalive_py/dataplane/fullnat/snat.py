@@ -59,6 +59,7 @@ class SnatDataplane:
         # have the service if its local addresses were refused.
         self._fullnat_services: set[ServiceKey] = set()
         self._on_change: Callable[[], None] | None = None
+        self.on_foreign_change: Callable[[], None] = lambda: None  # for other tables that it may have hit
         self._monitor: NftablesMonitor | None = None
         self._lock = asyncio.Lock()
 
@@ -93,6 +94,7 @@ class SnatDataplane:
 
     def _on_notification(self) -> None:
         if self._monitor is not None and self._on_change is not None and self._monitor.read_changes():
+            self.on_foreign_change()
             self._on_change()
 
     async def close(self) -> None:

@@ -22,8 +22,13 @@ ORIGINAL, REPLY = 0, 1  # directions of a connection
 JUMP: Final = -3 & 0xFFFFFFFF
 DATA_REGISTER: Final = REGISTER + 8  # behind a key of up to 32 bytes
 TYPE_DIRECTION: Final = 27  # of nft(8)
+STATUS_SNAT: Final = 1 << 4  # IPS_SRC_NAT
 STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
-SYN, RST, ACK = 0x02, 0x04, 0x10
+STATUS_ASSURED: Final = 1 << 2  # IPS_ASSURED: it was established
+STATUS_CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED: the connection is in the table
+STATE_INVALID, STATE_NEW = 1 << 0, 1 << 3
+FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
+OBJECT_TIMEOUTS: Final = 7  # NFT_OBJECT_CT_TIMEOUT
 
 
 class Field(NamedTuple):
@@ -55,6 +60,9 @@ def _addresses(ipv4: int, ipv6: int, direction: int | None = None) -> dict[Famil
 
 SOURCE, DESTINATION = _addresses(12, 8), _addresses(16, 24)
 SOURCE_PORT, DESTINATION_PORT = (_payload(TRANSPORT_HEADER, offset, 2, nft.PORT) for offset in (0, 2))
+ENDS: Final = {
+    family: (SOURCE[family], SOURCE_PORT, DESTINATION[family], DESTINATION_PORT) for family in Family
+}
 TCP_FLAGS: Final = _payload(TRANSPORT_HEADER, 13, 1)
 MARK: Final = Field("meta", number(2, nft.META_MARK), 4, nft.MARK)
 INPUT_INTERFACE: Final = Field("meta", number(2, 4), 4)
@@ -64,7 +72,10 @@ VIRTUAL_PORT: Final = _tracked(nft.CT_PROTO_DST, ORIGINAL, 2, nft.PORT)
 SERVER_PORT: Final = _tracked(11, REPLY, 2, nft.PORT)
 DIRECTION: Final = Field("ct", number(2, 1), 1, TYPE_DIRECTION)
 STATUS: Final = Field("ct", number(2, 2), 4)
+STATE: Final = Field("ct", number(2, 0), 4)
+CONNECTION_MARK: Final = Field("ct", number(2, 3), 4)
 
+DROP: Final = expression("immediate", number(1, 0), nest(2, nest(2, number(1, 0))))
 ACCEPT: Final = expression("immediate", number(1, 0), nest(2, nest(2, number(1, 1))))
 RESET: Final = expression("reject", number(1, 1))
 PORT_UNREACHABLE: Final = expression("reject", number(1, 2), attribute(2, b"\1"))
@@ -88,6 +99,11 @@ def only(family: Family, protocol: Protocol | None = None) -> bytes:
     """Match the packets of a family, and of a protocol."""
     transport = [] if protocol is None else nft.equals(nft.META_L4PROTO, protocol)
     return b"".join([*nft.equals(nft.META_NFPROTO, nft.NFPROTO[family]), *transport])
+
+
+def of_protocol(protocol: Protocol) -> bytes:
+    """Match the packets of a protocol, in both families."""
+    return b"".join(nft.equals(nft.META_L4PROTO, protocol))
 
 
 def mask(bits: bytes) -> bytes:
@@ -159,3 +175,65 @@ def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
 
 def offload_to(flowtable: str) -> bytes:
     return expression("flow_offload", text(1, flowtable))
+
+
+def lacks_bits(field: Field, bits: int) -> bytes:
+    """Match if a field of four bytes has none of these bits."""
+    return load(field) + mask(struct.pack("=I", bits)) + compare(bytes(4))
+
+
+def set_source(family: Family, protocol: Protocol) -> bytes:
+    """Give a packet of TCP or UDP the address and port that the client has connected to."""
+
+    def store(field: Field, checksum_offset: int | None) -> bytes:
+        # Without an offset, the kernel finds the checksum of the transport header, and knows that of UDP
+        # may be 0.
+        checksum = b"" if checksum_offset is None else number(6, 1) + number(7, checksum_offset)
+        is_tcp_port = field is SOURCE_PORT and protocol is Protocol.TCP
+        return expression(
+            "payload", number(5, REGISTER), field.arguments, checksum, number(8, not is_tcp_port)
+        )
+
+    address = load(VIRTUAL[family]) + store(SOURCE[family], 10 if family is Family.INET else None)
+    return address + load(VIRTUAL_PORT) + store(SOURCE_PORT, 16 if protocol is Protocol.TCP else None)
+
+
+def toggle_tcp_flags(flags: int) -> bytes:
+    """Invert these flags, and leave the checksum as it is."""
+    operands = nest(4, attribute(1, b"\xff")) + nest(5, attribute(1, bytes([flags])))
+    invert = expression("bitwise", number(1, REGISTER), number(2, REGISTER), number(3, 1), operands)
+    return load(TCP_FLAGS) + invert + expression("payload", number(5, REGISTER), TCP_FLAGS.arguments)
+
+
+def set_connection_mark(mark: int) -> bytes:
+    value = expression("immediate", number(1, REGISTER), nest(2, attribute(1, struct.pack("=I", mark))))
+    return value + expression("ct", CONNECTION_MARK.arguments, number(4, REGISTER))
+
+
+def set_timeouts(name: str) -> bytes:
+    """Give a new connection the timeouts with this name."""
+    return expression("objref", number(1, OBJECT_TIMEOUTS), text(2, name))
+
+
+def keep_in(name: str, seconds: int) -> bytes:
+    """Add what was loaded to a set, or prolong its element."""
+    timeout = attribute(6, struct.pack(">Q", seconds * 1000))
+    return expression("dynset", text(1, name), number(3, 1), number(4, REGISTER), timeout)
+
+
+def delete_from(name: str) -> bytes:
+    return expression("dynset", text(1, name), number(3, 2), number(4, REGISTER))
+
+
+def exceeds_rate(name: str, per_second: int) -> bytes:
+    """Match the packets beyond a rate, which a set measures for each value that was loaded."""
+    rate, unit = (attribute(kind, struct.pack(">Q", value)) for kind, value in ((1, per_second), (2, 1)))
+    limit = nest(7, text(1, "limit"), nest(2, rate, unit, number(3, per_second), number(4, 0), number(5, 1)))
+    return expression("dynset", text(1, name), number(3, 0), number(4, REGISTER), limit)
+
+
+def syn_proxy(mss: int, window_scale: int) -> bytes:
+    """Answer a SYN with a cookie; connect to the server for an ACK with a valid one; drop other ACKs."""
+    options = 0xF  # MSS, window scale, SACK, timestamps
+    sizes = attribute(1, struct.pack(">H", mss)) + attribute(2, bytes([window_scale]))
+    return expression("synproxy", sizes, number(3, options))

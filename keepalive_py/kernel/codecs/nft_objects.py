@@ -9,6 +9,7 @@ Standard: linux/netfilter/nf_tables.h. Comments and `typeof` are user data in th
 from __future__ import annotations
 
 import struct
+import sys
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, reduce
@@ -24,10 +25,18 @@ from keepalive_py.kernel.codecs.netlink import (
     NLM_F_DUMP,
     attribute,
 )
-from keepalive_py.kernel.codecs.nft_expressions import JUMP, MARK, Field, length_of
+from keepalive_py.kernel.codecs.nft_expressions import (
+    JUMP,
+    MARK,
+    OBJECT_TIMEOUTS,
+    STATUS,
+    STATUS_SNAT,
+    Field,
+    length_of,
+)
 from keepalive_py.kernel.codecs.nftables import attributes, nest, number, text, text_of
 
-DELETE_RULE, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 22, 23
+DELETE_RULE, NEW_OBJECT, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 18, 22, 23
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING = range(5)
 SET_TIMEOUT, SET_DYNAMIC = 0x10, 0x20
 TABLE_DORMANT: Final = 0x1
@@ -57,25 +66,38 @@ class Chain(NamedTuple):
 
 
 class Set(NamedTuple):
-    """A set, a map (`value`), or a map of verdicts. With SET_DYNAMIC, packets add its elements."""
+    """A set, a map (`value`), or a map of verdicts. With SET_DYNAMIC, packets add up to `size` elements,
+    and the kernel looks for expired ones every `sweep_interval` seconds (0: its default)."""
 
     key: tuple[Field, ...]
     value: tuple[Field, ...] = ()
     has_verdicts: bool = False
     flags: int = 0
+    size: int = MAX_DYNAMIC_ELEMENTS
+    sweep_interval: int = 0
+
+
+class Timeouts(NamedTuple):
+    """Seconds by state (linux/netfilter/nfnetlink_cttimeout.h). Other states get the kernel's settings."""
+
+    protocol: int
+    seconds: tuple[tuple[int, int], ...]
 
 
 @dataclass(slots=True)
 class Objects:
-    """A part of a table, by names. `elements` may be in sets of another part."""
+    """A part of a table, by names. `elements` may be in sets of another part. `timeouts` are never changed
+    or removed."""
 
     chains: dict[str, Chain] = field(default_factory=dict)
     sets: dict[str, Set] = field(default_factory=dict)
     elements: dict[str, Elements] = field(default_factory=dict)
+    timeouts: dict[str, Timeouts] = field(default_factory=dict)
 
     def add(self, other: Objects) -> None:
         self.chains.update(other.chains)
         self.sets.update(other.sets)
+        self.timeouts.update(other.timeouts)
         for name, elements in other.elements.items():
             self.elements.setdefault(name, {}).update(elements)
 
@@ -110,6 +132,9 @@ class TableCodec:
         yield from self._additions(old, new)
 
     def _additions(self, old: Objects, new: Objects) -> Iterator[bytes]:
+        for name, timeouts in new.timeouts.items():
+            if name not in old.timeouts:
+                yield self._message(NEW_OBJECT, text(2, name) + _encode_timeouts(timeouts))
         for name, definition in new.sets.items():
             if name not in old.sets:
                 yield self._message(nft.NEW_SET, text(2, name) + _encode_set(definition))
@@ -186,8 +211,13 @@ def _encode_hook(hook: Hook | None) -> bytes:
     return nest(4, number(1, hook.number), number(2, hook.priority & 0xFFFFFFFF)) + text(7, hook.type)
 
 
+def _encode_timeouts(timeouts: Timeouts) -> bytes:
+    seconds = nest(3, *(number(state, value) for state, value in timeouts.seconds))
+    return number(3, OBJECT_TIMEOUTS) + nest(4, attribute(2, bytes([timeouts.protocol])), seconds)
+
+
 def _encode_set(definition: Set) -> bytes:
-    key, value, has_verdicts, flags = definition
+    key, value, has_verdicts, flags, size, sweep_interval = definition
     body = number(3, flags | (nft.SET_MAP if value or has_verdicts else 0))
     body += number(4, _type_of(key)) + number(5, length_of(key)) + number(10, 1)
     if has_verdicts:
@@ -195,7 +225,9 @@ def _encode_set(definition: Set) -> bytes:
     elif value:
         body += number(6, _type_of(value)) + number(7, length_of(value))
     if flags & SET_DYNAMIC:
-        body += nest(9, number(1, MAX_DYNAMIC_ELEMENTS))
+        body += nest(9, number(1, size))
+    if sweep_interval:
+        body += number(12, sweep_interval * 1000)
     if key in ((SLOT,), (MARK,)):
         host_order = _user_data(0, 1)
         body += attribute(13, host_order + (_slot_typeof(value) if key == (SLOT,) else b""))
@@ -224,6 +256,19 @@ def _slot_typeof(value: tuple[Field, ...]) -> bytes:
 
 def decode_comment(user_data: bytes) -> str:
     return text_of(user_data[2 : 2 + user_data[1]]) if len(user_data) > 2 and user_data[0] == 0 else ""
+
+
+def decode_offload(expressions: bytes) -> str:
+    """Return the flowtable to which a rule adds connections; "" if none, or after `ct status & snat == 0`.
+    Raises WireError."""
+    parts = (dict(attributes(raw)) for _, raw in attributes(expressions))
+    steps = [(text_of(each[1]), dict(attributes(each.get(2, b"")))) for each in parts]
+    for (name, load), (_, bitwise), (_, test) in zip(steps, steps[1:], steps[2:], strict=False):
+        bits = int.from_bytes(bitwise.get(4, b"")[4:], sys.byteorder)
+        is_zero = test.get(2) == bytes(4) and test.get(3, b"")[4:] == bytes(4)
+        if name == "ct" and load.get(2) == STATUS.arguments[4:] and bits & STATUS_SNAT and is_zero:
+            return ""
+    return next((text_of(values[1]) for name, values in steps if name == "flow_offload"), "")
 
 
 def _split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:

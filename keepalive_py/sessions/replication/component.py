@@ -57,6 +57,13 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
         local_ranges=(*(str(prefix) for prefix in block.local_ranges), *(str(address) for address in local)),
         copy_after=block.copy_after,
         pools=digest_of_pools(config),
+        proxied=frozenset(
+            endpoint.address.packed
+            for vs in config.virtual_servers
+            if vs.syn_proxy
+            for slot in slots(vs, config)
+            if (endpoint := slot.service.key.endpoint) is not None
+        ),
     )
 
 

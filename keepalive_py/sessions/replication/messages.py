@@ -33,6 +33,7 @@ class Kind(enum.IntEnum):
     FIND = 4  # ends of packets that belong to no known connection
     SEND_OURS = 5  # local addresses of this node: send the connections that use them
     PING = 6
+    OFFSETS = 15  # in both directions: of the connections in the next message. Version 2 may ignore it
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
@@ -93,6 +94,7 @@ class Settings:
     local_ranges: tuple[str, ...]
     copy_after: float  # s
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
+    proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
 
 
 @dataclass(frozen=True, slots=True)

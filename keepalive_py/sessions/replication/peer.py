@@ -156,7 +156,7 @@ class Peer:
             if message is None:
                 return
             kind, size, body = message
-            if kind in (Kind.FOUND, Kind.OURS):
+            if kind in (Kind.FOUND, Kind.OURS, Kind.OFFSETS):
                 self._on_entries(self, Kind(kind), size, body)
             elif kind == Kind.OURS_COMPLETE:
                 self._answers_expected -= 1

@@ -24,6 +24,7 @@ from keepalive_py.sessions.replication.messages import (
     encode_records,
     join_records,
 )
+from keepalive_py.sessions.replication.offsets import encode_offsets
 from keepalive_py.sessions.replication.peer import Peer, create_contexts
 from keepalive_py.sessions.replication.pending import PendingChanges
 from keepalive_py.sessions.replication.server import ReplicationServer
@@ -139,6 +140,9 @@ class Replicator:
             selected = [
                 (size, body) for size, body in parts if peer is self._buddy or body[0] == Protocol.UDP
             ]
+            for size, body in selected if kind is Kind.COPY else ():
+                if offsets := encode_offsets(self._table, self.settings, size, body):
+                    peer.send(offsets)
             if selected:
                 peer.send(encode(kind, size, body) for size, body in selected)
 
@@ -204,6 +208,9 @@ class Replicator:
     def _on_entries(self, peer: Peer, kind: Kind, size: int, records: bytes) -> None:
         """Add the connections that a member sent. Those that it found are used here from now on. Raises
         ValueError, KeyError if the records are malformed."""
+        if kind is Kind.OFFSETS:
+            self._table.expect_offsets(size, records)
+            return
         added = self._table.add(size, records)
         if kind is Kind.FOUND:
             self.counters["found"] += added

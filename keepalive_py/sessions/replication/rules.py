@@ -17,6 +17,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import Settings
 from keepalive_py.system import subprocesses
@@ -29,6 +30,12 @@ FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for a
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 FAMILIES: Final = {4: "ip", 6: "ip6"}
+# An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
+_PROXY_RULES: Final = (
+    f"ct mark {PROXIED} limit rate {MAX_REPORTS}/second burst {MAX_REPORTS} packets "
+    f"log group {UNKNOWN_GROUP}",
+    f"ct mark {PROXIED} accept",
+)
 
 
 async def apply(text: str) -> None:
@@ -68,6 +75,7 @@ def ruleset(settings: Settings) -> str:
         "meta l4proto != tcp accept",
         "tcp flags & (syn | ack) == syn accept",
         "tcp flags & rst == rst accept",
+        *(_PROXY_RULES if settings.proxied else ()),
     ]
     for version, family in FAMILIES.items():
         parts += [

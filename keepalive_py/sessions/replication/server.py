@@ -17,8 +17,8 @@ from keepalive_py.sessions.replication.messages import (
     Settings,
     decode_addresses,
     encode,
-    encode_records,
 )
+from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import read_messages
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -98,9 +98,11 @@ class ReplicationServer:
         if kind == Kind.FIND:
             found = self._table.find(size, body)
             self._counters["answered"] += len(found)
-            return encode_records(Kind.FOUND, found)
+            return encode_connections(self._table, self._settings, Kind.FOUND, found)
         if kind == Kind.COPY:
             self._counters["received"] += self._table.add(size, body)
+        elif kind == Kind.OFFSETS:
+            self._table.expect_offsets(size, body)
         elif kind == Kind.ENDED:
             self._table.delete(size, body)
         return ()
@@ -115,6 +117,6 @@ class ReplicationServer:
                     for record, flow in flows
                     if len(flow.local) == size and (flow.local in addresses or flow.protocol == Protocol.UDP)
                 )
-                writer.writelines(encode_records(Kind.OURS, records))
+                writer.writelines(encode_connections(self._table, self._settings, Kind.OURS, records))
                 await writer.drain()
         writer.write(encode(Kind.OURS_COMPLETE))

@@ -10,8 +10,9 @@ from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from keepalive_py.kernel.codecs import conntrack, nflog
+from keepalive_py.kernel.codecs import conntrack, conntrack_offsets, nflog
 from keepalive_py.kernel.codecs import conntrack_changes as changes
+from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
     ENDS_RECORDS,
@@ -41,6 +42,7 @@ MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive qu
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
 MAX_UDP_TIME: Final = 600  # s; a UDP flow that has more left is a copy
+MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
 
@@ -52,6 +54,7 @@ class ConnectionTable:
         """Subscribe to the events. Raises OSError."""
         self.copy_time = sessions.copy_time()
         self.refused = 0  # copies that the kernel did not take
+        self._offsets: dict[Ends, bytes] = {}
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
         self._events = NetlinkSocket(
             NETLINK_NETFILTER, groups=UPDATE_GROUP | DESTROY_GROUP, queue=EVENT_QUEUE_BYTES
@@ -121,6 +124,8 @@ class ConnectionTable:
         length = RECORDS[size].size
         answers = self._request(partial(changes.create, size=size, timeout=self.copy_time), records, length)
         errors = {i: outcome(message).errno for i, message in answers}
+        if self._offsets:
+            self._assign_offsets(size, split(records, length), refused=errors)
         if known := [records[i * length : (i + 1) * length] for i in errors if errors[i] == errno.EEXIST]:
             self.refused += len(known) - self._prolong(size, known)
         self.refused += len(errors) - len(known)
@@ -128,6 +133,32 @@ class ConnectionTable:
             hint = "; raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else ""
             log.warn_ratelimited(f"Session replication: cannot keep copies: {os.strerror(number)}{hint}")
         return len(records) // length - len(errors)
+
+    def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
+        """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
+        ends = extract_ends(records)
+        answers = self._request(partial(changes.find, size=size), b"".join(ends), ENDS_RECORDS[size].size)
+        return b"".join(
+            ends[index] + offsets
+            for index, answer in answers
+            if answer.type != NLMSG_ERROR
+            and (offsets := conntrack_offsets.decode(bytes(answer.payload[NETFILTER.size :])))
+        )
+
+    def expect_offsets(self, size: int, body: bytes) -> None:
+        """Keep a result of `read_offsets` for `add`. Raises struct.error, KeyError if it is malformed."""
+        if len(self._offsets) > MAX_EXPECTED:
+            self._offsets.clear()
+        length = ENDS_RECORDS[size].size
+        for each in split(body, length + conntrack_offsets.OFFSETS.size):
+            self._offsets[each[:length]] = each[length:]
+
+    def _assign_offsets(self, size: int, records: Sequence[Record], refused: Container[int]) -> None:
+        """An entry that was there before may be another connection, and keeps its offsets."""
+        for index, ends in enumerate(extract_ends(records)):
+            if (offsets := self._offsets.pop(ends, None)) and index not in refused:
+                self._socket.send(conntrack_offsets.assign(ends, offsets, size, self._socket.reserve(1)))
+        self._socket.drain()
 
     def _prolong(self, size: int, records: Sequence[Record]) -> int:
         """Prolong the copies of these connections, and return how many of the connections are in the table.

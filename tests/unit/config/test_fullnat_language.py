@@ -77,7 +77,6 @@ def test_a_group_of_more_addresses_than_any_node_has_is_refused():
 
 
 WORDS = {
-    "syn_proxy": ("syn_proxy", True),
     "est_timeout 90": ("established_timeout", 90),
     "establish_timeout 90": ("established_timeout", 90),
     "bps 1000": ("bps", 1000),

@@ -65,6 +65,12 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
         yield f"vrrp       {', '.join(vrrp_state(status['vrrp'], paint))}"
     if status["client_addresses"]:
         yield f"toa        {', '.join(insertion_state(status['client_addresses'], paint))}"
+    if proxy := status.get("syn_proxy"):
+        yield (
+            f"syn_proxy  {proxy['services_above_rate']} of {proxy['services']} services above"
+            f" {proxy['rate']} SYN/s, {proxy['counters']['syn_received']} cookies sent,"
+            f" {proxy['counters']['cookie_valid']} returned"
+        )
     for name, state in status["modules"].items():
         yield f"module     {name}: {paint('green' if state in GOOD_MODULE_STATES else 'red', state)}"
     if status.get("session_replication"):

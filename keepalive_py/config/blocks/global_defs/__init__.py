@@ -14,6 +14,7 @@ from keepalive_py.config.blocks.global_defs.ipvs import IpvsSettings
 from keepalive_py.config.blocks.global_defs.notification import Mail, NotificationSettings, NotifyFifo
 from keepalive_py.config.blocks.global_defs.process import ProcessSettings
 from keepalive_py.config.blocks.global_defs.scripts import ScriptSettings
+from keepalive_py.config.blocks.global_defs.sessions import SessionSettings
 from keepalive_py.config.blocks.global_defs.vrrp import VrrpSettings
 from keepalive_py.config.keywords.unsupported_globals import NO_EFFECT_GLOBALS, UNSUPPORTED_GLOBALS
 from keepalive_py.config.schema.declarations import Draft, Keyword, OnDuplicate, extra_keyword
@@ -46,7 +47,13 @@ TOP_LEVEL_GLOBALS: Final = (
 # The order of fields, and so of `config diff`, is that of the last base class first.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GlobalDefs(
-    VrrpSettings, IpvsSettings, NotificationSettings, FileSettings, ScriptSettings, ProcessSettings
+    VrrpSettings,
+    SessionSettings,
+    IpvsSettings,
+    NotificationSettings,
+    FileSettings,
+    ScriptSettings,
+    ProcessSettings,
 ):
     """Global settings of the daemon and of IPVS. None: not set."""
 

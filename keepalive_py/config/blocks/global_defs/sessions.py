@@ -1,0 +1,46 @@
+"""The sessions of a standard kernel: their number, and SYN cookies. Pure."""
+
+from __future__ import annotations
+
+from keepalive_py.config.schema.declarations import keyword
+from keepalive_py.config.schema.value_types import Integer
+from keepalive_py.dataclasses import dataclass
+
+__all__ = ["SessionSettings"]
+
+
+@dataclass(frozen=True, kw_only=True)
+class SessionSettings:
+    """The sessions of a standard kernel: their number, and SYN cookies."""
+
+    __slots__ = ()
+
+    expected_sessions: int = keyword(
+        "expected_sessions",
+        Integer(0, 100_000_000),
+        default=0,
+        since="ours",
+        doc="Most sessions that the node will have: connection tracking is enlarged for them. 0: no change.",
+    )
+    syn_proxy_rate: int = keyword(
+        "syn_proxy_rate",
+        Integer(0, 10_000_000),
+        default=500,
+        since="ours",
+        doc="SYNs per second beyond which a service with syn_proxy answers with cookies. 0: always.",
+    )
+    syn_proxy_mss: int = keyword(
+        "syn_proxy_mss",
+        Integer(536, 65495),
+        default=1460,
+        unit="bytes",
+        since="ours",
+        doc="MSS of the real servers for IPv4, which syn_proxy tells clients; 20 less for IPv6.",
+    )
+    syn_proxy_wscale: int = keyword(
+        "syn_proxy_wscale",
+        Integer(0, 14),
+        default=7,
+        since="ours",
+        doc="TCP window scale of the real servers, which syn_proxy tells clients.",
+    )

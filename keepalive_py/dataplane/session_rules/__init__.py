@@ -1,0 +1,21 @@
+"""What the sessions of FULLNAT need on a standard kernel beside the translation.
+
+| module | content |
+|---|---|
+| `shared_servers` | replies of a real server that several services have, on IPVS; pure |
+| `timeouts` | connection tracking keeps a session as long as IPVS does, and leaves DR and TUN alone; pure |
+| `unknown_packets` | packets for a routed local address that belong to no session; pure |
+| `syn_proxy` | SYN cookies above a rate; pure |
+| `wanted` | which of these a configuration needs; pure |
+| `writer`, `component` | keep them in the kernel |
+
+Each has an nf_tables table of its own, so a kernel that lacks something refuses only that part.
+"""
+
+from typing import Final
+
+SHARED: Final = "keepalive_py_shared"
+TIMEOUTS: Final = "keepalive_py_timeouts"
+LOCAL: Final = "keepalive_py_local"
+SYN_PROXY: Final = "keepalive_py_syn_proxy"
+TABLES: Final = (SHARED, TIMEOUTS, LOCAL, SYN_PROXY)

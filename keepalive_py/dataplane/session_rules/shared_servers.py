@@ -1,0 +1,97 @@
+"""The replies of a real server that several services have. Pure.
+
+A client may use one port for two virtual addresses. Conntrack keeps the connections apart by their local
+ends, but IPVS finds a reply by server and client alone, and takes the newer connection. So:
+
+- After IPVS, each reply gets its source from conntrack again.
+- IPVS must not book a FIN or RST on the wrong connection. `open` has server and client of each connection,
+  `ambiguous` those of more than one. Their FINs and RSTs get their source before IPVS, which then does not
+  know them; it learns of the end from the client's FIN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.config.model import Forwarding, VirtualServer
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import has_port
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT
+from keepalive_py.net import Address, Family, Protocol, family_of
+from keepalive_py.plan.desired import OWN_PORT
+from keepalive_py.plan.table import ServiceKey
+
+BEFORE_IPVS, AFTER_IPVS = 90, 110  # priorities
+MAX_CONNECTIONS: Final = 1 << 24
+SWEEP_INTERVAL: Final = 10  # s
+
+
+def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> set[Address]:
+    """Return the FULLNAT servers at which one port is reached by several virtual addresses or ports."""
+    users: dict[Address, dict[tuple[int, int], ServiceKey]] = {}  # by protocol and port; port 0: all
+    fullnat, shared = set[Address](), set[Address]()
+    for vs, keys in services:
+        for server in (*vs.real_servers, vs.sorry_server):
+            if server is None or server.forwarding not in OWN_PORT:
+                continue
+            address, port = server.endpoint.address, server.endpoint.port
+            ports = users.setdefault(address, {})
+            if server.forwarding is Forwarding.FNAT:
+                fullnat.add(address)
+            for key in keys:
+                has_many = key.endpoint is None or (port and not has_port(key))
+                if has_many or ports.setdefault((vs.protocol, port), key) != key:
+                    shared.add(address)
+                    break
+    shared.update(
+        address for address, ports in users.items() if len(ports) > 1 and not all(port for _, port in ports)
+    )
+    return shared & fullnat
+
+
+def table(servers: Collection[Address], timeout: int) -> Objects:
+    """`timeout`: the seconds for which IPVS keeps an idle connection."""
+    built = Objects()
+    is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
+    before, after, resets = [], [], []
+    for family in sorted(set(map(family_of, servers))):
+        name, tcp = f"servers{DIGIT[family]}", rule.only(family, Protocol.TCP)
+        built.sets[name] = Set((rule.SOURCE[family],))
+        built.elements[name] = {each.packed: MEMBER for each in servers if family_of(each) is family}
+        flags = objects.SET_DYNAMIC | objects.SET_TIMEOUT
+        for word in ("open", "ambiguous"):
+            built.sets[word + DIGIT[family]] = Set(
+                rule.ENDS[family], flags=flags, size=MAX_CONNECTIONS, sweep_interval=SWEEP_INTERVAL
+            )
+        built.chains[f"reply{DIGIT[family]}"] = Chain(tuple(_follow_reply(family, timeout)))
+        is_shared = rule.load(rule.SERVER[family]) + rule.is_in(name)
+        before.append(is_reply + tcp + is_shared + rule.jump(f"reply{DIGIT[family]}"))
+        for protocol in (Protocol.TCP, Protocol.UDP):
+            restore = rule.set_source(family, protocol) + rule.ACCEPT
+            after.append(is_reply + rule.only(family, protocol) + is_shared + restore)
+        ends = rule.ENDS[family]
+        forget = rule.load(*ends[2:], *ends[:2]) + rule.delete_from(f"open{DIGIT[family]}")
+        resets.append(tcp + rule.tcp_flags(rule.RST, rule.RST) + forget)
+    for name, hook in (("forward", objects.FORWARD), ("input", objects.INPUT)):  # input: a client on the node
+        built.chains[f"{name}_before"] = Chain(tuple(before), Hook("filter", hook, BEFORE_IPVS))
+        built.chains[f"{name}_after"] = Chain(tuple(after), Hook("filter", hook, AFTER_IPVS))
+    built.chains["client_resets"] = Chain(tuple(resets), Hook("filter", objects.POSTROUTING, BEFORE_IPVS))
+    return built
+
+
+def _follow_reply(family: Family, timeout: int) -> Iterator[bytes]:
+    tcp, ends = rule.only(family, Protocol.TCP), rule.load(*rule.ENDS[family])
+    opened, ambiguous = f"open{DIGIT[family]}", f"ambiguous{DIGIT[family]}"
+    is_open, is_ambiguous = (ends + rule.is_in(name) for name in (opened, ambiguous))
+    keep_open, keep_ambiguous = (ends + rule.keep_in(name, timeout) for name in (opened, ambiguous))
+    begins = rule.tcp_flags(rule.SYN, rule.SYN)
+    closes = rule.tcp_flags(0, rule.FIN | rule.RST, equal=False)
+    yield tcp + begins + is_open + keep_ambiguous
+    yield tcp + begins + keep_open + rule.ACCEPT
+    yield tcp + closes + is_ambiguous + rule.set_source(family, Protocol.TCP) + rule.ACCEPT
+    yield tcp + closes + ends + rule.delete_from(opened) + rule.ACCEPT
+    yield tcp + is_ambiguous + keep_ambiguous + keep_open + rule.ACCEPT
+    yield tcp + is_open + keep_open

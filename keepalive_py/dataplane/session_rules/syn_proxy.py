@@ -1,0 +1,126 @@
+"""SYN cookies for services that get more SYNs than a rate. Pure.
+
+The kernel's synproxy answers such a SYN, and keeps nothing. For an ACK with a valid cookie it sends a SYN in
+the client's name, which is balanced like any other. Below the rate it is not used, because a connection fails
+if that ACK is lost.
+
+The proxy drops an ACK without a valid cookie, and takes any ACK of a young connection for its first one if
+both sides have sent the same number of bytes. So it gets one ACK for each cookie, as long as a set has room
+for the clients that wait, and only then all ACKs without a session.
+
+Conntrack makes an entry for each of these packets, and discards it with the packet. Its mark, PROXIED, tells
+the later chains what to do. So no setting of the kernel changes, and a firewall sees an ordinary new SYN. The
+ACK is tested before the firewall: its cookie shows that the SYN was accepted.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from keepalive_py.config.model import GlobalDefs
+from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.conntrack import PROXIED
+from keepalive_py.kernel.codecs.nft_frame import Kind
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Hook, Objects, Set
+from keepalive_py.net import Family, Protocol
+from keepalive_py.plan.table import ServiceKey
+
+# Priorities: after conntrack and before session replication; before all NAT; around the firewall.
+CHOOSE, BEFORE_NAT, BEFORE_FIREWALL, AFTER_FIREWALL = -160, -110, -140, 95
+PROXY_HOOK: Final = 2**31 - 2  # the priority at which the kernel adjusts packets
+ACK_TIME: Final = 30  # s for which the ACK of a cookie is awaited
+IPV6_OVERHEAD: Final = 20  # bytes
+MAX_WAITING: Final = 1 << 16  # clients of one kind of service; they take 6 MB
+IS_SYN, IS_ACK = (
+    rule.tcp_flags(flag, rule.SYN | rule.ACK | rule.FIN | rule.RST) for flag in (rule.SYN, rule.ACK)
+)
+
+
+def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool) -> Objects:
+    """Without services the table still has the kernel adjust the timestamps of earlier connections."""
+    built = Objects()
+    choices = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
+    for kind, name in add_service_sets(built, "services", services):
+        is_ours = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet) + rule.is_in(name)
+        choices.append(is_ours + rule.jump(_add_choice(built, kind, settings.syn_proxy_rate)))
+    built.chains["choose"] = Chain(tuple(choices), Hook("filter", objects.PREROUTING, CHOOSE))
+
+    is_marked = rule.load(rule.CONNECTION_MARK) + rule.compare(struct.pack("=I", PROXIED))
+    sizes = {Family.INET: settings.syn_proxy_mss, Family.INET6: settings.syn_proxy_mss - IPV6_OVERHEAD}
+    built.chains["proxy"] = Chain(
+        tuple(
+            rule.only(family, Protocol.TCP) + rule.syn_proxy(mss, settings.syn_proxy_wscale)
+            for family, mss in sizes.items()
+        )
+    )
+    hooks = {"input": objects.INPUT}
+    if not in_ipvs:
+        hooks["forward"] = objects.FORWARD  # the virtual address need not be one of the node
+        unchanged = (
+            is_marked + rule.only(family) + rule.load(rule.DESTINATION[family])
+            + rule.translate_destination(family, with_port=False)
+            for family in Family
+        )  # fmt: skip
+        built.chains["not_balanced"] = Chain(tuple(unchanged), Hook("nat", objects.PREROUTING, BEFORE_NAT))
+    for name, hook in hooks.items():
+        for word, flags, priority in (("ack", IS_ACK, BEFORE_FIREWALL), ("syn", IS_SYN, AFTER_FIREWALL)):
+            proxy = is_marked + rule.of_protocol(Protocol.TCP) + flags + rule.jump("proxy")
+            built.chains[f"{name}_{word}"] = Chain((proxy,), Hook("filter", hook, priority))
+    _protect_resets(built)
+    return built
+
+
+def _protect_resets(built: Objects) -> None:
+    """The kernel takes each reset of a server for the refusal of the proxy's SYN, also on a copy of a
+    connection, and gives it the first sequence number: the client would ignore it. So the reset of an
+    established connection passes the proxy's hook as SYN and FIN."""
+    among = rule.SYN | rule.FIN | rule.RST
+    is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
+    rest = is_reply + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED) + rule.toggle_tcp_flags(among)
+    for name, flags, step in (("hide_reset", rule.RST, -1), ("show_reset", rule.SYN | rule.FIN, 1)):
+        change = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(flags, among) + rest
+        built.chains[name] = Chain((change,), Hook("filter", objects.POSTROUTING, PROXY_HOOK + step))
+
+
+def _add_choice(built: Objects, kind: Kind, rate: int) -> str:
+    """Add the chain that marks the packets for the proxy, and return its name."""
+    chain, rates, flooded, waiting, overflowed = (
+        f"{word}_{kind.name}" for word in ("choose", "rates", "flooded", "waiting", "overflowed")
+    )
+    built.sets[rates] = Set(kind.in_packet, flags=SET_DYNAMIC)
+    built.sets[flooded] = built.sets[overflowed] = Set(kind.in_packet, flags=SET_DYNAMIC | SET_TIMEOUT)
+    built.sets[waiting] = Set(rule.ENDS[kind.family], flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_WAITING)
+    tcp, mark = rule.only(kind.family, Protocol.TCP), rule.set_connection_mark(PROXIED)
+    key, ends = rule.load(*kind.in_packet), rule.load(*rule.ENDS[kind.family])
+    is_above = key + rule.exceeds_rate(rates, rate) if rate else b""
+    built.chains[f"{chain}_cookie"] = Chain(
+        (
+            mark,
+            tcp + key + rule.keep_in(flooded, ACK_TIME),
+            tcp + ends + rule.keep_in(waiting, ACK_TIME) + rule.ACCEPT,
+            tcp + key + rule.keep_in(overflowed, ACK_TIME) + rule.ACCEPT,
+        )
+    )
+    built.chains[chain] = Chain(
+        (
+            tcp + IS_SYN + is_above + rule.jump(f"{chain}_cookie"),
+            tcp + IS_ACK + ends + rule.is_in(waiting) + ends + rule.delete_from(waiting) + mark,
+            tcp + IS_ACK + key + rule.is_in(overflowed) + mark,
+            rule.ACCEPT,
+        )
+    )
+    return chain
+
+
+def parse_counters(text: str) -> dict[str, int]:
+    """Return the sums of /proc/net/stat/synproxy, which has a line for each processor."""
+    names, *rows = (line.split() for line in text.splitlines())
+    return {
+        name: sum(int(row[index], 16) for row in rows)
+        for index, name in enumerate(names)
+        if name != "entries"
+    }

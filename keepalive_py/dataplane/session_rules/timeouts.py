@@ -1,0 +1,95 @@
+"""The timeouts of connection tracking for the sessions of the services. Pure.
+
+A translated session must last as long as in IPVS, which deletes the tracked connection with its own.
+
+With FULLNAT, IPVS leaves the connections of all services in conntrack. That sees no reply of DR and TUN, so
+the packets after the SYN would be invalid for a firewall. If the entry of the SYN expires at once, they are
+new, as they are without FULLNAT; with `notrack` a firewall that accepts new connections would drop them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from keepalive_py.config.model import LvsTimeouts
+from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import KINDS
+from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Timeouts
+from keepalive_py.net import Protocol
+from keepalive_py.plan.table import ServiceKey
+
+TRANSLATED_PRIORITY: Final = 70  # a chain of NAT sees first packets only, until another one translates
+DIRECT_PRIORITY: Final = 95  # after the marks of groups, before IPVS
+DIRECT_TIMEOUT: Final = 10  # s; an entry without replies serves nothing, and is made again by any packet
+# enum ctattr_timeout_tcp, ctattr_timeout_udp
+SYN_SENT, ESTABLISHED, FIN_WAIT, CLOSE_WAIT, RETRANSMITTED, UNACKNOWLEDGED = 1, 3, 4, 5, 10, 11
+UNREPLIED, REPLIED = 1, 2
+# The kernel's settings for these states, below net.netfilter.nf_conntrack_tcp_timeout_.
+TCP_SETTINGS: Final = {
+    ESTABLISHED: "established",
+    RETRANSMITTED: "max_retrans",
+    UNACKNOWLEDGED: "unacknowledged",
+    FIN_WAIT: "fin_wait",
+    CLOSE_WAIT: "close_wait",
+}
+
+
+def for_udp(seconds: int) -> Timeouts:
+    return Timeouts(Protocol.UDP, ((UNREPLIED, seconds), (REPLIED, seconds)))
+
+
+def for_tcp(ipvs: LvsTimeouts, settings: dict[int, int]) -> Timeouts:
+    """Return the kernel's `settings`, raised to those of IPVS."""
+    seconds = (
+        (state, max(value, ipvs.tcpfin if state in (FIN_WAIT, CLOSE_WAIT) else ipvs.tcp))
+        for state, value in settings.items()
+    )
+    return Timeouts(Protocol.TCP, tuple(seconds))
+
+
+def table(
+    translated: Iterable[ServiceKey], timeouts: Iterable[Timeouts], direct: Iterable[ServiceKey]
+) -> Objects:
+    built = Objects()
+
+    def apply(each: Timeouts) -> bytes:
+        name = "_".join((Protocol(each.protocol).name.lower(), *(str(value) for _, value in each.seconds)))
+        built.timeouts[name] = each
+        return rule.set_timeouts(name) + rule.ACCEPT
+
+    by_protocol = {each.protocol: each for each in timeouts}
+    keys = (key for key in translated if key.protocol is None or key.protocol in by_protocol)
+    translated_sets = dict(add_service_sets(built, "translated", keys))
+    rules = [
+        rule.only(kind.family, protocol) + rule.load(*kind.in_connection) + rule.is_in(name) + apply(each)
+        for kind, name in translated_sets.items()
+        for protocol in kind.protocols
+        if (each := by_protocol.get(protocol))
+    ]
+    if rules:
+        built.chains["translated"] = Chain(
+            tuple(rules), Hook("nat", objects.POSTROUTING, TRANSLATED_PRIORITY)
+        )
+
+    keys = (key for key in direct if key.protocol in (Protocol.TCP, None))
+    direct_sets = dict(add_service_sets(built, "direct", keys))
+    if not direct_sets:
+        return built
+    at_once = Timeouts(Protocol.TCP, ((SYN_SENT, 0),))
+    brief = Timeouts(Protocol.TCP, tuple((state, DIRECT_TIMEOUT) for state in (SYN_SENT, *TCP_SETTINGS)))
+    rules = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
+    for kind in (kind for kind in KINDS.values() if Protocol.TCP in kind.protocols):  # in the order of IPVS
+        key = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet)
+        if kind in translated_sets:
+            rules.append(key + rule.is_in(translated_sets[kind]) + rule.ACCEPT)
+        if kind in direct_sets:
+            is_direct = key + rule.is_in(direct_sets[kind])
+            rules += [
+                is_direct + rule.tcp_flags(rule.SYN, rule.SYN) + apply(at_once),
+                is_direct + apply(brief),
+            ]
+    built.chains["direct"] = Chain(tuple(rules), Hook("filter", objects.INPUT, DIRECT_PRIORITY))
+    return built

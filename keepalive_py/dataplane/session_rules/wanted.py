@@ -1,0 +1,95 @@
+"""The tables that a configuration needs. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.model import Config, Forwarding, LvsTimeouts, VirtualServer
+from keepalive_py.dataplane.session_rules import (
+    LOCAL,
+    SHARED,
+    SYN_PROXY,
+    TIMEOUTS,
+    shared_servers,
+    syn_proxy,
+    timeouts,
+    unknown_packets,
+)
+from keepalive_py.kernel.codecs.nft_frame import has_port
+from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.net import Address, Protocol
+from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
+from keepalive_py.plan.fwmarks import FwmarkAllocation
+from keepalive_py.plan.table import ServiceKey
+
+UDP_TIMEOUT: Final = 300  # s, the default of IPVS
+
+
+class Needs:
+    """What the services of a configuration need. `marks` are those of its groups."""
+
+    def __init__(self, config: Config, marks: FwmarkAllocation, *, in_ipvs: bool) -> None:
+        self._config, self._in_ipvs = config, in_ipvs
+        self.translated: list[ServiceKey] = []
+        self.direct: list[ServiceKey] = []
+        self.proxied: list[ServiceKey] = []
+        self.not_proxied: list[ServiceKey] = []  # in spite of `syn_proxy`
+        self.routed: set[Address] = set()
+        self._groups: set[str | None] = set()
+        services = [
+            (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
+        ]
+        for vs, keys in services:
+            self._add(vs, keys)
+        if any(not has_port(key) for key in self.proxied):
+            self._exclude_whole_addresses(key for _, keys in services for key in keys)
+        self.shared = shared_servers.find(services) if in_ipvs and self.translated else set()
+
+    def _add(self, vs: VirtualServer, keys: list[ServiceKey]) -> None:
+        methods = {server.forwarding for server in vs.real_servers}
+        is_fullnat = Forwarding.FNAT in methods and vs.local_address_group is not None
+        if is_fullnat or not self._in_ipvs:
+            self.translated += keys
+        elif methods and not methods & OWN_PORT:
+            self.direct += keys
+        if is_fullnat and vs.local_address_group not in self._groups:
+            self._groups.add(vs.local_address_group)
+            self.routed.update(each for each, link in local_addresses(vs, self._config).items() if not link)
+        for key in keys if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark) else ():
+            # The SYN that the kernel sends to the server has no firewall mark.
+            (self.proxied if is_fullnat and key.endpoint else self.not_proxied).append(key)
+
+    def _exclude_whole_addresses(self, keys: Iterable[ServiceKey]) -> None:
+        """A service for all ports would also answer the SYNs for the other services of its address."""
+        others = set(keys).difference(self.proxied)
+        taken = {key.endpoint.address for key in others if key.endpoint and key.protocol is Protocol.TCP}
+        for key in [key for key in self.proxied if key.endpoint and key.endpoint.address in taken]:
+            if not has_port(key):
+                self.proxied.remove(key)
+                self.not_proxied.append(key)
+
+    def tables(self, ipvs: LvsTimeouts, tcp_settings: dict[int, int]) -> dict[str, Objects]:
+        """Return the tables by their names. `ipvs` are the present timeouts of IPVS, `tcp_settings` those of
+        conntrack (`timeouts.TCP_SETTINGS`)."""
+        if not self.translated:
+            return {}
+        settings = self._config.global_defs
+        if self._in_ipvs:
+            policies = [timeouts.for_udp(ipvs.udp), timeouts.for_tcp(ipvs, tcp_settings)]
+        else:  # `lvs_timeouts` changes the settings of TCP
+            policies = [timeouts.for_udp((settings.lvs_timeouts or LvsTimeouts()).udp or UDP_TIMEOUT)]
+        tables = {TIMEOUTS: timeouts.table(self.translated, policies, self.direct)}
+        if self.shared:
+            tables[SHARED] = shared_servers.table(self.shared, ipvs.tcp)
+        replication = session_replication_of(self._config.extensions)
+        ranges = None if replication is None else replication.local_ranges
+        if self.routed or ranges:
+            tables[LOCAL] = unknown_packets.table(self.routed, ranges)
+        if self.proxied:
+            tables[SYN_PROXY] = self.syn_proxy_table()
+        return {name: table for name, table in tables.items() if table.chains}
+
+    def syn_proxy_table(self) -> Objects:
+        return syn_proxy.table(self.proxied, self._config.global_defs, in_ipvs=self._in_ipvs)

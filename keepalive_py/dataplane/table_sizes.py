@@ -1,0 +1,155 @@
+"""The sizes of the kernel's tables of connections: enlarged for `expected_sessions`, and watched.
+
+Connection tracking has one hash table and one limit for all network namespaces, and only the first namespace
+may change them. IPVS gets its hash table when its module is loaded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane import IPVS, NFTABLES
+from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import run_in, thread_net
+from keepalive_py.problem import Problem
+from keepalive_py.sessions import kernel as sessions
+from keepalive_py.system import log
+from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.tasks import cancel_and_wait
+
+CHECK_INTERVAL: Final = 30.0  # s
+LIMIT, BUCKETS = "net/netfilter/nf_conntrack_max", "net/netfilter/nf_conntrack_buckets"
+MAX_LOAD: Final = 2  # sessions for each bucket
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """0: the kernel has no such table."""
+
+    ipvs_sessions: int = 0
+    ipvs_buckets: int = 0
+    tracked: int = 0
+    limit: int = 0
+    buckets: int = 0
+
+
+def settings_for(count: int) -> dict[str, int]:
+    """Return the least settings of conntrack. A session has two places in the hash table, and the limit
+    leaves room for handshakes, checks and copies of other nodes."""
+    return {LIMIT: 2 * count, BUCKETS: 1 << (2 * count - 1).bit_length()}
+
+
+def find_problems(sizes: Sizes, expected: int) -> Iterator[Problem]:
+    count = max(expected, sizes.ipvs_sessions)
+    if sizes.ipvs_buckets and count > MAX_LOAD * sizes.ipvs_buckets:
+        bits = max(20, (count - 1).bit_length())
+        yield Problem(
+            "ipvs_table_small",
+            "the hash table of IPVS is too small, which slows down every packet",
+            evidence=f"{sizes.ipvs_buckets} buckets for {count} sessions",
+            remedy=f"put `options ip_vs conn_tab_bits={bits}` into /etc/modprobe.d/ip_vs.conf, or"
+            f" ip_vs.conn_tab_bits={bits} on the kernel's command line; then drain the node and reboot it",
+        )
+    count = max(expected, sizes.tracked)
+    if sizes.limit and (sizes.limit < expected or count > MAX_LOAD * sizes.buckets):
+        settings = " ".join(f"{dotted(name)}={value}" for name, value in settings_for(count).items())
+        yield Problem(
+            "conntrack_table_small",
+            "connection tracking is too small",
+            evidence=f"{sizes.buckets} buckets and at most {sizes.limit} entries for {count} sessions",
+            remedy=f"set `expected_sessions` in global_defs, or run `sysctl -w {settings}` on the host",
+        )
+
+
+def enlarge(expected: int) -> None:
+    """Raise the settings of conntrack, if the kernel has it. Blocks. Raises KeepaliveError, OSError."""
+    for name, value in settings_for(expected).items():
+        if 0 < int(read_sysctl(name) or 0) < value:
+            try:
+                write_setting(f"/proc/sys/{name}", str(value))
+            except PermissionError:
+                run_in("", lambda: write_setting(f"/proc/sys/{name}", str(value)))  # noqa: B023
+            log.info(f"Set {dotted(name)}={value} for {expected} sessions")
+
+
+def read_sizes(*, in_ipvs: bool) -> Sizes:
+    """Blocks. Raises KeepaliveError, OSError."""
+    count = buckets = 0
+    if in_ipvs and not read_sysctl("net/ipv4/vs/conn_lfactor"):  # with that setting the table grows by itself
+        with (thread_net() / "ip_vs").open() as lines:
+            size = re.search(r"size=(\d+)", lines.readline())
+        buckets = int(size[1]) if size else 0
+        total = int((thread_net() / "ip_vs_stats").read_text().splitlines()[2].split()[0], 16)
+        if total > MAX_LOAD * buckets:  # otherwise the servers need not be read
+            count = sessions.services().connections.total()
+    return Sizes(count, buckets, *sessions.conntrack_entries(), int(read_sysctl(BUCKETS) or 0))
+
+
+class TableSizes(Component):
+    """The component. `dataplane` is the name of the dataplane."""
+
+    name = "table sizes"
+
+    def __init__(self, dataplane: str) -> None:
+        self._dataplane = dataplane
+        self._problems: list[Problem] = []
+        self._task: asyncio.Task[None] | None = None
+
+    async def configure(self, config: Config) -> None:
+        await self.close(keep_table=True)
+        if self._dataplane not in (IPVS, NFTABLES) or not config.virtual_servers:
+            self._problems = []
+            return
+        if config.global_defs.expected_sessions:
+            await self._check(config)
+        self._task = asyncio.get_running_loop().create_task(self._watch(config), name=self.name)
+
+    async def close(self, *, keep_table: bool) -> None:
+        task, self._task = self._task, None
+        await cancel_and_wait([task] if task else [])
+
+    def problems(self) -> list[Problem]:
+        return self._problems
+
+    async def _watch(self, config: Config) -> None:
+        if self._problems:  # the reload may have mended them
+            await self._check(config)
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            await self._check(config)
+
+    async def _check(self, config: Config) -> None:
+        expected = config.global_defs.expected_sessions
+        in_ipvs = self._dataplane == IPVS
+        is_tracked = not in_ipvs or any(vs.local_address_group for vs in config.virtual_servers)
+
+        def check() -> list[Problem]:
+            if expected and is_tracked:
+                with contextlib.suppress(KeepaliveError, OSError):  # as in a container; the sizes show it
+                    enlarge(expected)
+            sizes = read_sizes(in_ipvs=in_ipvs)
+            return list(
+                find_problems(
+                    sizes if is_tracked else Sizes(sizes.ipvs_sessions, sizes.ipvs_buckets), expected
+                )
+            )
+
+        with log.guard(self.name):
+            try:
+                problems = await asyncio.to_thread(run_in, config.global_defs.net_namespace_ipvs, check)
+            except (KeepaliveError, OSError) as error:
+                log.warn_ratelimited(f"Cannot read the sizes of the connection tables: {error}")
+                return
+            known = {problem.kind for problem in self._problems}
+            for problem in problems:
+                if problem.kind not in known:
+                    log.warning(f"{problem}: {problem.remedy}")
+            self._problems = problems
