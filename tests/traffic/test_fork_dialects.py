@@ -48,9 +48,9 @@ def test_a_list_of_commands_runs_to_its_end_and_failures_are_logged(chain, tmp_p
 
 def test_what_is_not_implemented_is_a_problem_while_the_file_has_it(chain):
     lists = "deny_address_group bad {\n10.1.0.1\n}\n"
-    chain.run(lists, service(4, 80, "daddr_group_name bad", "syn_proxy", "colour red"))
+    chain.run(lists, service(4, 80, "daddr_group_name bad", "quic", "colour red"))
     problems = chain.problems()
-    for word in ("deny_address_group", "daddr_group_name", "every client is served", "syn_proxy"):
+    for word in ("deny_address_group", "daddr_group_name", "every client is served", "quic"):
         assert word in problems["not_implemented"]
     assert "colour" in problems["unknown_keyword"]
     chain.run(service())
