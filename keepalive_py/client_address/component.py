@@ -28,6 +28,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.kernel.namespaces import run_in_new
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.system.state_directory import StateDirectory
@@ -125,6 +126,14 @@ class ModuleKeeper(Component):
 
     def status(self) -> Mapping[str, Any]:
         return {name: state.as_row() for name, state in self.states.items()}
+
+    def problems(self) -> list[Problem]:
+        remedy = "see keepalive-ctl toa status"
+        return [
+            Problem("toa_module", state.word(), f"kernel module {name}", state.error, remedy)
+            for name, state in self.states.items()
+            if state.error or state.standing is Tristate.NO
+        ]
 
     def standing(self, name: str) -> Tristate | None:
         """Return whether a module works, None if it is not in the block."""

@@ -178,6 +178,8 @@ def create_components(
     node.on_change = lambda: cluster.on_events(())
     cluster_drains = ClusterDrains(balancer)
     description.completed_drains, cluster_drains.on_change = cluster_drains.completed, node.on_change
+    bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
+    node.on_obstacles = bound.wake
     return [
         node,
         settings,
@@ -200,7 +202,7 @@ def create_components(
         balancer.overrides,
         balancer.flow_expiry,
         cluster_drains,
-        BoundAddresses(lambda: balancer.services, dataplane.name, state.path),
+        bound,
         IgnoredSettings(balancer.running, dataplane.service_options),
         cluster,  # after the overrides, which it changes
         ReloadTimeFile(request_reload),

@@ -165,7 +165,7 @@ class DaemonRuntime:
             *create_components(
                 balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
             ),
-            BalancerProblems(balancer, self.reloader),
+            BalancerProblems(balancer, self.reloader, components),
             watch,
             StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.

@@ -25,6 +25,7 @@ from keepalive_py.problem import Problem, Severity
 IPVS_PRIORITY: Final = 99  # of its hooks at input and forward
 DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
 SYN, SYN_ACK = 0x02, 0x12
+SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
 LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
 
@@ -70,7 +71,9 @@ class NodeChecks:
         if address is None:
             return untested(Step.ADDRESS, "the addresses of a firewall mark are not known")
         if self.host.is_local(address):
-            return passed(Step.ADDRESS, f"{address} is on this node")
+            return self._unanswered_arp(service, address) or passed(
+                Step.ADDRESS, f"{address} is on this node"
+            )
         if address in self.managed or service.vs.ha_suspend or service.vs.vip_device:
             return untested(Step.ADDRESS, f"{address} is not on this node now; another one may serve it")
         subnet = self.host.subnet_of(address)
@@ -86,6 +89,23 @@ class NodeChecks:
             " address, set `ha_suspend`",
         )
         return failed(Step.ADDRESS, problem)
+
+    def _unanswered_arp(self, service: Service, address: Address) -> Finding | None:
+        """Find an address of a subnet on `lo`, with the ARP settings of a real server."""
+        subnet = self.host.subnet_of(address) if address.version == 4 else None
+        if subnet is None or address in self.managed or service.vs.vip_device:
+            return None
+        name = subnet[0].name
+        ignore = max(link_setting(Family.INET, each, "arp_ignore") for each in ("all", name))
+        places = [self.host.links.get(index) for index, own in self.host.addresses if own.ip == address]
+        if ignore not in SILENT_ARP or not places or any(link and link.has_arp for link in places):
+            return None
+        what, remedy = (
+            "this node does not answer ARP for the virtual address",
+            f"ip address add {address}/32 dev {name}",
+        )
+        evidence = f"it is not on {name}, whose arp_ignore is {ignore}"
+        return failed(Step.ADDRESS, Problem("address_hidden", what, str(service.key), evidence, remedy))
 
     def _route(self, service: Service, server: Server) -> Iterator[Finding]:
         address, where = server.endpoint.address, service.name_of(server)

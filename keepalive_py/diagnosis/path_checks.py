@@ -278,19 +278,24 @@ class Path:
         self, prober: Prober, stuck: Sequence[Session], completed: int, is_certain: bool
     ) -> Finding | None:
         """Judge by the connections to this server: those stuck half open, and the number of the others."""
+        direct, outside, vip = (
+            prober.answer(self.direct),
+            prober.answer(self._from_outside),
+            self.service.address,
+        )
+        is_detour = (
+            outside.has_arrived and not self.route.gateway and direct.sender not in (None, outside.sender)
+        )
         if stuck and len(stuck) >= completed:
             finding = self._half_open(stuck)
-        elif completed or prober.answer(self._from_outside).has_arrived:
+        elif completed or (outside.has_arrived and not is_detour):
             return passed(Step.WAY_BACK, "the answers of the servers come back")
-        elif (
-            self._from_outside
-            and prober.answer(self._from_outside).kind is Kind.SILENT
-            and self._works(prober)
-        ):
+        elif is_detour or (outside.kind is Kind.SILENT and direct.has_arrived):
+            how = "through another router" if is_detour else "not"
             finding = self._no_return_route(
-                f"the server answers {self.route.source}, but not {self.service.address}"
+                f"the server answers {self.route.source} directly, but {vip} {how}"
             )
-            is_certain = False
+            is_certain = False  # it may have routes for the networks of its clients
         elif self.method is Forwarding.FNAT:
             return None
         else:
@@ -301,9 +306,6 @@ class Path:
             if is_certain
             else failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
         )
-
-    def _works(self, prober: Prober) -> bool:
-        return prober.answer(self.direct).has_arrived
 
     def _half_open(self, stuck: Sequence[Session]) -> Finding:
         clients = [ip_address(session.client) for session in stuck]

@@ -86,9 +86,12 @@ class WhoHas(NamedTuple):
 
 
 class Answer(NamedTuple):
+    """`sender` is the neighbour that delivered it."""
+
     kind: Kind
     mss: int = 0
     detail: str = ""
+    sender: Neighbour | None = None
 
     @property
     def has_arrived(self) -> bool:
@@ -164,7 +167,7 @@ class Prober:
             )
         elif ethertype in ETHERTYPE.values() and (reply := packets.parse_reply(packet)):
             if direction == socket.PACKET_HOST:
-                self._on_reply(reply)
+                self._on_reply(reply, sender)
             elif direction == socket.PACKET_OUTGOING and reply.kind is Kind.TOO_BIG:
                 first = self._too_big.setdefault(
                     (reply.source, reply.target, reply.sequence), time.monotonic()
@@ -172,12 +175,12 @@ class Prober:
                 if time.monotonic() - first > RETRANSMISSION_GAP:
                     self.ignoring_mtu[reply.target] = reply.source.address
 
-    def _on_reply(self, reply: Reply) -> None:
+    def _on_reply(self, reply: Reply, sender: Neighbour) -> None:
         probe, sequence = self._sent.get(reply.source.port, (None, 0))
         if probe is None or probe.target != reply.target:
             return
         if probe.is_udp or (reply.sequence - sequence) % tcp.MODULUS <= probe.padding:
-            self._answers.setdefault(probe, Answer(reply.kind, reply.mss, reply.detail))
+            self._answers.setdefault(probe, Answer(reply.kind, reply.mss, reply.detail, sender))
             if reply.kind is Kind.ACCEPTED:
                 source = Endpoint(probe.source, reply.source.port)
                 with contextlib.suppress(OSError):  # the server then gives up by itself

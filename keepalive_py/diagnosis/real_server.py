@@ -13,7 +13,13 @@ from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet
 from keepalive_py.diagnosis.host import Host, Link, link_setting, sysctl_command
-from keepalive_py.diagnosis.node_checks import SYN, dropped_from_outside, firewall_problem, firewall_result
+from keepalive_py.diagnosis.node_checks import (
+    SILENT_ARP,
+    SYN,
+    dropped_from_outside,
+    firewall_problem,
+    firewall_result,
+)
 from keepalive_py.diagnosis.path_checks import ARP_REMEDY, tunnel_command, tunnel_device
 from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.ruleset import KernelRuleset
@@ -32,7 +38,6 @@ TUNNEL_KINDS: Final = {
     "ip6tnl0": "ip6tnl",
 }
 LISTENING: Final = {Protocol.TCP: "0A", Protocol.UDP: "07"}  # states in /proc/net
-SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
 # Addresses for documentation, whose route is the default route. Nothing is sent to them.
 ANY_CLIENT: Final = {
     Family.INET: ip_address("203.0.113.254"),

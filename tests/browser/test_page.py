@@ -16,7 +16,9 @@ from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.maintenance import Outage
 from keepalive_py.cluster.versions import Version
 from keepalive_py.dataclasses import asdict
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.vrrp.component import VrrpComponent
 
 if TYPE_CHECKING:  # other suites of the same run have a module of this name, too
     from conftest import Show
@@ -92,7 +94,7 @@ async def test_client_addresses_are_counted(page: Page, show: Show, monkeypatch:
     await page.until("!document.querySelector('#client-addresses').hidden")
     shown = await text_of(page, "#client-addresses")
     assert shown == "Client addresses (TOA): 2 services, 1,234 connections, 2 forged, 1 no room"
-    assert "eth1 is missing" in await text_of(page, "#attention")
+    assert "eth1 is missing. Remedy: " in await text_of(page, "#attention")
 
 
 async def test_the_nodes_of_the_cluster_are_shown(
@@ -114,6 +116,9 @@ async def test_the_nodes_of_the_cluster_are_shown(
         "disagreements": {ONE: ["lvs2"]},
     }
     monkeypatch.setattr(ClusterComponent, "status", lambda _: status)
+    monkeypatch.setattr(
+        ClusterComponent, "problems", lambda _: [Problem("etcd", "unreachable", "", "no leader")]
+    )
     await show(config())
     await page.until("document.querySelector('#network').innerText.includes('Cluster web')")
     network, attention = await text_of(page, "#network"), await text_of(page, "#attention")
@@ -129,6 +134,17 @@ async def test_the_nodes_of_the_cluster_are_shown(
         "down only for lvs2",
     ):
         assert text in attention
+    assert page.complaints == []
+
+
+async def test_vrrp_has_a_tile_beside_that_of_bgp(
+    page: Page, show: Show, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    instances = [{"instance": "a", "state": "MASTER"}, {"instance": "b", "state": "FAULT"}]
+    monkeypatch.setattr(VrrpComponent, "status", lambda _: {"instances": instances})
+    await show(config())
+    await page.until("document.querySelector('#tiles').innerText.includes('1 fault')")
+    assert "VRRP master 1 of 2" in " ".join((await text_of(page, "#tiles")).split())
     assert page.complaints == []
 
 

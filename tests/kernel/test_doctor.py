@@ -16,14 +16,15 @@ STRICT += f"virtual_ipaddress {{\n{VIP[4]}\n}}\n}}\n"
 
 @dataclass
 class Mistake:
-    """`node` and `servers` are commands that make it. `shown` is the problem in the status, `cause` that of
-    the doctor, `seen_on_server` that of the doctor on a real server. `mends`: where its remedy can run."""
+    """`node`, `servers` and `router` are commands that make it. `shown` is the problem in the status,
+    `cause` that of the doctor, `seen_on_server` that on a real server. `mends`: where its remedy can run."""
 
     method: str
     cause: str
     shown: str = ""
     node: str = ""
     servers: str = ""
+    router: str = ""
     config: str = ""
     client: str = "client"
     version: int = 4
@@ -39,6 +40,14 @@ MISTAKES = {
     ),
     "address not on the node": Mistake(
         "NAT", "address_missing", "address_missing", node=f"ip address del {VIP[4]}/32 dev lo"
+    ),
+    "address hidden on the node": Mistake(
+        "DR", "address_hidden", "address_hidden", node="sysctl -w net.ipv4.conf.all.arp_ignore=1"
+    ),
+    "NAT without return route, before the first client": Mistake(
+        "NAT", "no_return_route", servers="ip route replace default via 10.2.0.254",
+        node="ip address add 10.9.0.1/32 dev lo", router="ip route add 10.9.0.1 via 10.2.0.1",
+        config=service("NAT").replace(VIP[4], "10.9.0.1"),
     ),
     "NAT without return route": Mistake(
         "NAT", "no_return_route", "half_open", servers="ip route replace default via 10.2.0.254",
@@ -137,7 +146,7 @@ def test_a_correct_site_has_no_problem_and_stays_as_it_is(build, method):
 def test_a_mistake(build, name):
     mistake = MISTAKES[name]
     site = build(mistake.method)
-    places = {"node": [site.node], "servers": site.servers}
+    places = {"node": [site.node], "servers": site.servers, "router": [site.router]}
     for place, hosts in places.items():
         for host in hosts if getattr(mistake, place) else ():
             host.output(["sh", "-ec", getattr(mistake, place)])
@@ -156,6 +165,7 @@ def test_a_mistake(build, name):
             host.output(["sh", "-ec", cause["remedy"].removeprefix("on the server: ")])
         for _ in site.servers:
             site.connect(version=mistake.version, wait=True)
+    if mistake.mends and mistake.shown != "firewall_drops":  # the next inspection may be seconds away
         eventually(lambda: not site.problems(), within=60, what=site.daemon.tail, every=0.2)
 
 

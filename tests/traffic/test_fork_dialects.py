@@ -25,6 +25,10 @@ def test_vip_bind_dev_follows_the_quorums_of_an_address(chain):
     chain.run(group, *blocks)
     expect(chain, *ADDRESS.values(), OTHER)
     assert [ask(chain.connect(address))[0] for address in ADDRESS.values()] == ["a", "a"]
+    chain.node.sysctl("net.ipv4.ip_forward", 0)
+    expect(chain, ADDRESS[6])
+    chain.node.sysctl("net.ipv4.ip_forward", 1)
+    expect(chain, *ADDRESS.values(), OTHER)
     chain.stop_server("b")
     expect(chain, *ADDRESS.values())
     chain.node.request("addr", "del", index=chain.node.index("lo"), address=ADDRESS[4], prefixlen=32)

@@ -132,14 +132,8 @@ function* troubles() {
   yield* downServers();
 }
 
-const WELL = new Set(["works", "loaded", "loaded, not verified"]); // a module
-
-function* nodeTroubles({ modules, client_addresses: toa, session_replication: replication }) {
+function* nodeTroubles({ session_replication: replication }) {
   if (replication && !replication.can_stop) yield { state: "warn", title: "Connections have no copies", text: "They are lost if this node stops now" };
-  if (toa?.trouble) yield { state: "bad", title: "Real servers do not get client addresses", text: toa.trouble };
-  for (const [name, state] of Object.entries(modules || {})) {
-    if (!WELL.has(state)) yield { state: "warn", title: `Kernel module ${name}`, text: state };
-  }
 }
 
 function* networkTroubles() {
@@ -155,7 +149,6 @@ function* networkTroubles() {
 function* clusterTroubles() {
   const { cluster } = store;
   if (!cluster) return;
-  if (cluster.error) yield { state: "warn", title: `Cluster ${cluster.name}`, text: `etcd is not reachable, the last known state stays: ${cluster.error}` };
   const outage = cluster.maintenance, newest = cluster.newest_version;
   if (outage) yield { state: "held", title: `${outage.node} is ${outage.action}`, text: `by ${outage.by}${outage.reason ? `: ${outage.reason}` : ""}` };
   if (newest?.failure) yield { state: "warn", title: `Version ${newest.number} of the configuration stopped`, text: newest.failure };

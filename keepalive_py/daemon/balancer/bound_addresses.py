@@ -1,5 +1,7 @@
 """`vip_bind_dev`: a virtual address is on that interface while one of its virtual servers has its quorum.
 
+It is not there while this node cannot forward it.
+
 A routing daemon announces it from there. As in the forks of keepalived that have the keyword, an address that
 another program added is removed too: after a takeover it is the one of that keepalived.
 """
@@ -20,6 +22,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.kernel.codecs.rtnetlink import Mark
 from keepalive_py.kernel.links import InterfaceAddress, Listener, Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
@@ -48,9 +51,10 @@ class BoundAddresses(Component):
     name: ClassVar[str] = "vip_bind_dev"
 
     def __init__(
-        self, services: Callable[[], Sequence[ServiceState]], dataplane: str, directory: str
+        self, services: Callable[[], Sequence[ServiceState]], dataplane: str, directory: str, node: Node
     ) -> None:
         self._services = services
+        self._node = node
         self._dataplane = dataplane
         self._ownership = Ownership(directory, FILE)
         self._bound: list[ServiceState] = []
@@ -77,6 +81,10 @@ class BoundAddresses(Component):
     def on_events(self, events: Sequence[Event]) -> None:
         if self._bound and any(isinstance(event, QuorumGained | QuorumLost) for event in events):
             self._changed.set()
+
+    def wake(self) -> None:
+        """Follow the obstacles of the node, which have changed."""
+        self._changed.set()
 
     def problems(self) -> list[Problem]:
         return self._problems
@@ -111,7 +119,8 @@ class BoundAddresses(Component):
             listener.close()
 
     def _wanted(self) -> dict[Address, str]:
-        return dict(place for service in self._bound if service.quorum_up for place in _places(service))
+        places = (place for service in self._bound if service.quorum_up for place in _places(service))
+        return {address: device for address, device in places if address not in self._node.obstacles}
 
     async def _place(self, wanted: Mapping[Address, str]) -> None:
         placement = self._placement

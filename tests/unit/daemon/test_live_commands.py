@@ -97,6 +97,7 @@ async def test_a_module_that_does_not_work(rig: Rig, ask: Ask) -> None:
     }
     _, text = await ask("status")
     assert "module     toa: loaded but does not work" in text
+    assert "warning    kernel module toa: loaded but does not work" in text
     _, text = await ask("status", "--json")
     assert json.loads(text)["modules"] == {"toa": "loaded but does not work"}
 
