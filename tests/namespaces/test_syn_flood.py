@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from lab.chain import SERVERS, VIP, Chain, ask, service
-from lab.transfers import open_halfway
+from lab.transfers import open_halfway, reset
 
 from keepalive_py.dataplane.session_rules.syn_proxy import MAX_WAITING
 
@@ -18,6 +18,22 @@ def test_clients_are_served_also_by_an_address_that_is_only_routed_to_the_node(t
         for _ in range(10):
             open_halfway(chain, 200, VIP[4], 80)
             assert ask(chain.connect())[0] in SERVERS
+
+
+def test_the_reset_of_a_server_reaches_the_client_and_the_rules_can_be_saved(tmp_path):
+    with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
+        chain.run("global_defs {\n syn_proxy_rate 0\n}\n", service(4, 80, "syn_proxy", to_port=9))
+        listener = chain.open(chain.server, 4)
+        listener.bind(("", 9))
+        listener.listen()
+        client, (server, _) = chain.connect(), listener.accept()
+        server.send(b"x")
+        assert client.recv(1) == b"x"
+        reset(server)
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+        saved = chain.node.output(["nft", "list ruleset"])
+        chain.node.output(["nft", "-f", "-"], stdin="flush ruleset\n" + saved)
 
 
 def test_below_that_number_an_ack_without_a_session_gets_a_reset(tmp_path):

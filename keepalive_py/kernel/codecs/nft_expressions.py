@@ -200,9 +200,12 @@ def set_source(family: Family, protocol: Protocol) -> bytes:
 
 def toggle_tcp_flags(flags: int) -> bytes:
     """Invert these flags, and leave the checksum as it is."""
-    operands = nest(4, attribute(1, b"\xff")) + nest(5, attribute(1, bytes([flags])))
-    invert = expression("bitwise", number(1, REGISTER), number(2, REGISTER), number(3, 1), operands)
-    return load(TCP_FLAGS) + invert + expression("payload", number(5, REGISTER), TCP_FLAGS.arguments)
+    # With a byte of the window: nft(8) could not load its listing of the flags alone, and newer kernels
+    # refuse to write the byte before them.
+    word = _payload(TRANSPORT_HEADER, 13, 2)
+    operands = nest(4, attribute(1, b"\xff\xff")) + nest(5, attribute(1, bytes([flags, 0])))
+    invert = expression("bitwise", number(1, REGISTER), number(2, REGISTER), number(3, 2), operands)
+    return load(word) + invert + expression("payload", number(5, REGISTER), word.arguments)
 
 
 def set_connection_mark(mark: int) -> bytes:
