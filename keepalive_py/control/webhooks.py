@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import json
 import os
+import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -43,6 +44,14 @@ class Deliveries:
     lost: int = 0
     failures: int = 0
     last_failure: str = ""
+
+
+class DeliveryPostponed(OSError):
+    """The receiver cannot take the request now, and asks to wait for `seconds`."""
+
+    def __init__(self, text: str, seconds: float) -> None:
+        super().__init__(text)
+        self.seconds = seconds
 
 
 class DeliveryRejected(Exception):
@@ -109,10 +118,11 @@ class Hook:
                 return
             except Exception as error:  # an error of the receiver must not end this task
                 self.on_failure(failure_text(error))
-                if loop.time() + pause > deadline:
+                wait = max(pause, error.seconds) if isinstance(error, DeliveryPostponed) else pause
+                if loop.time() + wait > deadline:
                     self.lose(len(entries), f"not delivered in {self.block.retry:g} s")
                     return
-                await asyncio.sleep(pause)
+                await asyncio.sleep(wait)
                 pause = min(pause * 2, MAX_BACKOFF)
             else:
                 self.on_delivery(len(entries))
@@ -167,7 +177,18 @@ async def post(session: ClientSession, url: str, body: bytes) -> None:
         text = f"HTTP status {response.status}"
         if response.status < 500 and response.status not in RETRIABLE_STATUSES:
             raise DeliveryRejected(text)
-        raise OSError(text)
+        raise DeliveryPostponed(text, retry_after(response.headers.get("Retry-After", ""), time.time()))
+
+
+def retry_after(value: str, now: float) -> float:
+    """Return the seconds that the header asks for (RFC 9110 section 10.2.3); 0 if it is invalid."""
+    from email.utils import parsedate_to_datetime  # aiohttp has imported it by now
+
+    try:
+        seconds = float(value) if value.isdecimal() else parsedate_to_datetime(value).timestamp() - now
+    except (ValueError, OverflowError):
+        return 0.0
+    return max(seconds, 0.0)
 
 
 def body_of(event_log: EventLog, entries: Iterable[Entry]) -> bytes:

@@ -15,7 +15,7 @@ import contextlib
 import email.header
 import email.utils
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.dataclasses import dataclass
@@ -82,9 +82,15 @@ class Mailer:
         self.dropped = 0
 
     async def _deliver(self, message: MailMessage) -> None:
+        recipients: Sequence[str] | None = None  # all, as they are configured at each attempt
         for failures, delay in enumerate((*self.retry_delays, None), 1):
             try:
-                await send_mail(self.settings, message)
+                refused = await send_mail(self.settings, message, recipients)
+                for recipient, refusal in refused.items():
+                    if refusal.permanent:
+                        self.warn(f"mail '{message.subject}' dropped for {recipient}: {refusal}")
+                if recipients := [name for name, refusal in refused.items() if not refusal.permanent]:
+                    raise refused[recipients[0]]
             except SmtpFailed as failure:
                 if delay is None or failure.permanent or not self.configured:
                     self.warn(f"mail '{message.subject}' dropped: {failure}")
@@ -115,18 +121,22 @@ def server_address(settings: MailSettings) -> tuple[str, int] | None:
     return (settings.server_name, settings.server_port) if settings.server_name else None
 
 
-async def send_mail(settings: MailSettings, message: MailMessage) -> None:
-    """Send one mail over a new connection. The timeout of the settings is for each step. Raises
-    SmtpFailed."""
+async def send_mail(
+    settings: MailSettings, message: MailMessage, recipients: Sequence[str] | None = None
+) -> dict[str, SmtpFailed]:
+    """Send one mail over a new connection. The timeout of the settings is for each step. Returns the
+    recipients that were refused (RFC 5321 section 3.3). Raises SmtpFailed if none can get the mail."""
     try:
-        await _converse(settings, message)
+        return await _converse(settings, message, recipients or settings.to)
     except TimeoutError:
         raise SmtpFailed(f"no answer in {settings.connect_timeout:g} s") from None
     except (OSError, EOFError, ValueError) as error:  # ValueError: a line beyond the limit
         raise SmtpFailed(str(error) or type(error).__name__) from None
 
 
-async def _converse(settings: MailSettings, message: MailMessage) -> None:
+async def _converse(
+    settings: MailSettings, message: MailMessage, recipients: Sequence[str]
+) -> dict[str, SmtpFailed]:
     timeout = settings.connect_timeout
     host, port = server_address(settings) or ("", 0)
     connecting = asyncio.open_connection(host, port, limit=MAX_LINE_LENGTH)
@@ -141,11 +151,18 @@ async def _converse(settings: MailSettings, message: MailMessage) -> None:
         await step(b"", 220)
         await step(command("HELO", settings.helo_name or "localhost"), 250)
         await step(command("MAIL", f"FROM:<{bare_address(settings.sender or '')}>"), 250)
-        for recipient in settings.to:
-            await step(command("RCPT", f"TO:<{bare_address(recipient)}>"), 250)
+        refused: dict[str, SmtpFailed] = {}
+        for recipient in recipients:
+            try:
+                await step(command("RCPT", f"TO:<{bare_address(recipient)}>"), 250)
+            except SmtpFailed as refusal:
+                refused[recipient] = refusal
+        if refused and refused.keys() == set(recipients):
+            raise min(refused.values(), key=lambda refusal: refusal.permanent)
         await step(b"DATA\r\n", 354)
         await step(content(settings, message), 250)
         writer.write(b"QUIT\r\n")
+        return refused
     finally:
         writer.close()
         with contextlib.suppress(OSError, TimeoutError):

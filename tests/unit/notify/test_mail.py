@@ -118,7 +118,7 @@ async def test_a_temporary_failure_is_tried_again(server: SmtpServer, said: list
 
 
 async def test_a_permanent_failure_is_not(server: SmtpServer, said: list[str]) -> None:
-    server.answers = {"RCPT": [b"550 no such user\r\n"]}
+    server.answers = {"RCPT": [b"550 no such user\r\n"] * 2}
     mailer = Mailer(settings(server), said.append, retry_delays=(0.0,))
     mailer.send(MESSAGE)
     mailer.send(MailMessage("next", "x"))
@@ -212,3 +212,14 @@ def test_a_reader_shows_text_as_it_was_written(subject: str) -> None:
     assert content.partition(b"\r\n\r\n")[0].isascii()
     assert (message["Subject"], message["To"].addresses[0].display_name) == (subject, "Zürich, ops")
     assert message.get_content().startswith("größer")
+
+
+@pytest.mark.parametrize(("answer", "mails"), [(b"550 unknown\r\n", 1), (b"450 later\r\n", 2)])
+async def test_a_refused_recipient_does_not_concern_the_others(server, said, answer, mails):
+    server.answers["RCPT"] = [answer]
+    mailer = Mailer(settings(server), said.append, (0.0,))
+    mailer.send(MESSAGE)
+    await mailer.close(10.0)
+    assert len(server.mails) == mails
+    assert server.commands.count("RCPT TO:<b@example.org>") == 1
+    assert ["dropped for a@example.org" in line for line in said] == [True] * (mails == 1)
