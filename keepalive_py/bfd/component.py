@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from keepalive_py.bfd import SpeakerThread
+from keepalive_py.bfd.conflicts import conflicts
 from keepalive_py.checkers.bfd import BfdCheck
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.verdict import Unknown, Verdict
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
+from keepalive_py.problem import Problem
 from keepalive_py.system import log, succession
 from keepalive_py.system.subprocesses import Process, start_python
 from keepalive_py.system.succession import Predecessor
@@ -42,6 +44,7 @@ class BfdChecks(Component):
         self._checks: dict[str, list[CheckerState]] = {}
         self.on_session: Callable[[str, Verdict], None] = lambda name, verdict: None  # for VRRP
         self._has_sessions = False
+        self._conflicts: dict[str, str] = {}
         self._stand_in: Predecessor | None = None
         self._process: Process | None = None  # of the stand-in
 
@@ -55,10 +58,14 @@ class BfdChecks(Component):
         self._checks = dict(checks)
         instances = config.bfd_instances
         used = checks.keys() | tracked_sessions(config)
+        self._conflicts = conflicts(config, used)
+        used -= self._conflicts.keys()
         self._has_sessions = not used.isdisjoint(instances)
         if (stand_in := succession.find("BFD")) is not None:
             self.speaker.resume(stand_in)
         self.speaker.apply({name: instances[name] for name in used if name in instances})
+        for name, why in self._conflicts.items():
+            self._on_session_change(name, Unknown(Reason.LOCAL_ADDRESS, f"not started: {why}"))
         for name in checks:
             verdict = self.speaker.verdict(name)
             if verdict is not None:
@@ -73,6 +80,13 @@ class BfdChecks(Component):
 
     def status(self) -> dict[str, Any]:
         return {"dropped_packets": self.speaker.dropped_packets()}
+
+    def problems(self) -> Iterable[Problem]:
+        remedy = "give it a source_ip that BGP does not use, or set `bfd off` for the peer"
+        return [
+            Problem("bfd_conflict", "the session does not run", f"bfd_instance {name}", why, remedy)
+            for name, why in self._conflicts.items()
+        ]
 
     async def prepare_upgrade(self) -> str:
         """Start the process that runs the sessions between the two programs."""
