@@ -244,3 +244,24 @@ def test_all_connections_are_copied_after_an_error(pair: Pair, monkeypatch: pyte
 
     monkeypatch.setattr(first.table._events, "read_batch", fail_once)
     equal(lambda: second.count("received"), 10, within=TIMEOUT, what="copies")
+
+
+def held(node: Node) -> list[bytes]:
+    return sorted(
+        node.namespace.call(node.table.find, 4, b"".join(extract_ends(decode_records(4, records(9)))))
+    )
+
+
+def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pair: Pair) -> None:
+    first, second = pair
+    ended, closing, reused, lasting = decode_records(4, records(4))
+    second.add(ended + closing + lasting)
+    with contextlib.closing(second.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
+        other.send(changes.create(reused, 4, 2 * second.table.copy_time, 1))  # it is used there
+    first.add(closing[:-1] + bytes([TCP_STATES.index("TIME_WAIT")]))  # while no replicator ran
+    first.start()
+    first.cause_events([each[:-1] + bytes([TCP_STATES.index("CLOSE")]) for each in (ended, reused)])
+    equal(lambda: first.count("ended"), 2, within=TIMEOUT, what="ends")
+    second.start()
+    equal(lambda: held(second), [reused, lasting], within=TIMEOUT, what="the copies")
+    eventually(lambda: ended not in held(first), within=TIMEOUT, what="the copy that came back")

@@ -18,14 +18,16 @@ from keepalive_py.config.blocks.session_replication import (
     session_replication_of,
 )
 from keepalive_py.config.model import Config, Forwarding
-from keepalive_py.dataclasses import asdict
+from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses, slots
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
 from keepalive_py.sessions.replication.messages import Settings, Status, Stop
+from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
@@ -76,6 +78,16 @@ def digest_of_pools(config: Config) -> bytes:
         if vs.scheduler == "mh"
     )
     return hashlib.sha256("\n".join(sorted(map(repr, pools))).encode()).digest()
+
+
+def digest_of_certificates(settings: Settings) -> bytes:
+    """Raises OSError if they cannot be read, or do not belong together."""
+    from keepalive_py.sessions.replication.peer import create_contexts  # imports ssl
+
+    files = filter(None, (settings.certificate, settings.key, settings.authority))
+    digest = hashlib.sha256(b"".join(map(content_of, files))).digest()
+    create_contexts(settings)
+    return digest
 
 
 def own_address(block: SessionReplication) -> Address | None:
@@ -161,7 +173,16 @@ class SessionReplicator(Component):
             if self._settings is None:
                 await asyncio.to_thread(self._cluster.load)
             members = {*self._cluster.addresses, str(own)}
-        return settings_of(config, block, own, members)
+        settings = settings_of(config, block, own, members)
+        try:
+            return replace(settings, certificates=await asyncio.to_thread(digest_of_certificates, settings))
+        except OSError as error:
+            if self._settings is None or not self._settings.certificates:
+                return settings  # the worker reports it, and tries again
+            log.warning(
+                f"Session replication: cannot use the certificates: {error}; keeping the present settings"
+            )
+            return self._settings
 
     async def _wait_for_copies(self, timeout: float) -> None:
         try:
@@ -203,6 +224,19 @@ class SessionReplicator(Component):
             "copies_held": status.copies_held,
             "events": dict(status.counters),
         }
+
+    def problems(self) -> Iterable[Problem]:
+        return [
+            Problem(
+                "replication_member_lost",
+                "this node has no connection to the member",
+                f"session replication to {address}",
+                peer.error,
+                "check that it runs, that its port is open, and that both have the same certificate",
+            )
+            for address, peer in self._status.peers.items()
+            if peer.error and not peer.is_connected
+        ]
 
     async def release(self, *, keep_table: bool) -> None:
         """Withdraw the local addresses: from now on other nodes translate the answers of real servers."""

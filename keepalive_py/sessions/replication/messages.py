@@ -34,6 +34,7 @@ class Kind(enum.IntEnum):
     SEND_OURS = 5  # local addresses of this node: send the connections that use them
     PING = 6
     OFFSETS = 15  # in both directions: of the connections in the next message. Version 2 may ignore it
+    STALE = 7  # ends of connections that were closed a while ago; earlier releases ignore it
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
@@ -95,6 +96,7 @@ class Settings:
     copy_after: float  # s
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
+    certificates: bytes = b""  # digest of the three files: renewed ones are other settings
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,7 +106,7 @@ class Peer:
                 await self._writer.drain()
 
     async def _run(self) -> None:
-        delay = 0.0
+        delay, logged = 0.0, ""
         while True:
             try:
                 await self._connect()
@@ -115,10 +115,15 @@ class Peer:
                 self.error = f"does not answer within {SILENCE_LIMIT:g} s"
             except (OSError, ValueError, struct.error, KeyError) as error:  # ssl.SSLError is an OSError
                 self.error = getattr(error, "strerror", None) or str(error)
+                if isinstance(error, ssl.SSLError) and not self.is_connected and self.error != logged:
+                    logged = self.error
+                    log.warning(
+                        f"Session replication: no TLS with {self.address}: {logged}; check the certificates"
+                    )
             self.was_tried = True
             if self.is_connected:
                 self.is_connected, self.delay = False, None
-                delay = 0.0
+                delay, logged = 0.0, ""
                 log.warning(f"Session replication: lost {self.address} ({self.error}); connecting again")
                 self._on_change()
             delay = min(delay + 0.25, MAX_RETRY_DELAY)

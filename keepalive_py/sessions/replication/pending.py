@@ -4,12 +4,40 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Sequence
-from itertools import islice, repeat
+from itertools import islice, repeat, takewhile
 from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends
 
 LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
+MAX_MISSED: Final = 200_000  # connections, 25 MB
+
+
+class MissedEnds:
+    """Connections that ended while a member could not be told. Its copies last for `copy_time` seconds."""
+
+    def __init__(self, copy_time: float) -> None:
+        self._copy_time = copy_time
+        self._ended: dict[Ends, float] = {}  # with the time, in that order
+
+    def add(self, closed: Iterable[Ends], now: float) -> None:
+        for ends in closed:
+            self._ended.pop(ends, None)
+            self._ended[ends] = now
+        old = sum(1 for _ in takewhile(lambda at: now - at > self._copy_time, self._ended.values()))
+        for ends in list(islice(self._ended, max(old, len(self._ended) - MAX_MISSED))):
+            del self._ended[ends]
+
+    def discard(self, opened: Sequence[Record]) -> None:
+        """Forget those whose ports a new connection has."""
+        for ends in extract_ends(opened) if self._ended else ():
+            self._ended.pop(ends, None)
+
+    def clear(self) -> None:
+        self._ended.clear()
+
+    def all(self) -> list[Ends]:
+        return list(self._ended)
 
 
 class PendingChanges:

@@ -7,13 +7,13 @@ import asyncio
 import contextlib
 import math
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.conntrack_changes import Record, select_destinations
+from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, select_destinations
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import (
     Kind,
@@ -25,8 +25,8 @@ from keepalive_py.sessions.replication.messages import (
     join_records,
 )
 from keepalive_py.sessions.replication.offsets import encode_offsets
-from keepalive_py.sessions.replication.peer import Peer, create_contexts
-from keepalive_py.sessions.replication.pending import PendingChanges
+from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
+from keepalive_py.sessions.replication.pending import MAX_MISSED, MissedEnds, PendingChanges
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -34,6 +34,8 @@ from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
 MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
+EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
+PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
 MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
 
 
@@ -54,6 +56,12 @@ class Replicator:
         self.counters: Counter[str] = Counter()
         self._table = table
         self._pending = PendingChanges(settings.copy_after)
+        self._missed = MissedEnds(table.copy_time)
+        self._recent: deque[list[Ends]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
+        self._has_lost_events = True  # connections may have ended while no replicator ran
+        self._spread_until = 0.0  # until then, members other than the buddy may have copies
+        self._alive: set[str] = set()
+        self._purge = asyncio.Event()
         self._server = ReplicationServer(settings, listening, table, self.counters)
         self._virtual = {address for address, _, _ in settings.services}
         self._buddy: Peer | None = None
@@ -75,6 +83,7 @@ class Replicator:
         self._tasks = [
             loop.create_task(self._copy_repeatedly(), name="copies"),
             loop.create_task(self._send_repeatedly(), name="changes"),
+            loop.create_task(self._purge_repeatedly(), name="old copies"),
             loop.create_task(self._count_repeatedly(), name="counts"),
         ]
 
@@ -108,6 +117,7 @@ class Replicator:
                 opened, closed, has_overflowed = await self._table.read_events(self._virtual)
                 now = time.monotonic()
                 self._pending.update(opened, closed, now)
+                self._missed.discard(opened)
                 self._send_changes(now)
                 is_complete = not has_overflowed
                 if has_overflowed:
@@ -117,8 +127,9 @@ class Replicator:
                     )
             if not is_complete:
                 self.counters["lost_events"] += 1
-                self._is_copied = False
+                self._is_copied, self._has_lost_events = False, True
                 self._copy_all.set()
+                self._purge.set()
 
     def _send_changes(self, now: float) -> None:
         """Tell the buddy of the connections that ended, and copy new ones to it."""
@@ -126,6 +137,15 @@ class Replicator:
         if closed:
             self.counters["ended"] += len(closed)
             self._send(Kind.ENDED, closed)
+            if time.monotonic() < self._spread_until:
+                for peer in self._peers:
+                    if peer is not self._buddy:
+                        peer.send(encode_records(Kind.STALE, closed))
+        # A member may be gone for SILENCE_LIMIT before that is noticed.
+        self._recent.append(closed)
+        if not all(peer.is_connected for peer in self._peers):
+            while self._recent:
+                self._missed.add(self._recent.popleft(), time.monotonic())
         self._copy(opened)
 
     def _copy(self, records: Sequence[Record]) -> None:
@@ -153,6 +173,36 @@ class Replicator:
         self._buddy = None if buddy is None else alive[buddy]
         self._is_copied = False
         self._copy_all.set()
+        self._spread_until = time.monotonic() + self._table.copy_time
+        if alive.keys() - self._alive:  # after a loss, a copy may be all that is left of a reused port
+            self._purge.set()
+        self._alive = set(alive)
+
+    async def _purge_repeatedly(self) -> None:
+        """Delete the copies of connections whose end a member has missed. It copies them on when it returns,
+        also to this node, so that is done twice."""
+        while True:
+            await self._purge.wait()
+            self._purge.clear()
+            with log.guard("deleting old copies"):
+                if self._has_lost_events:
+                    self._has_lost_events = False
+                    self._missed.add(
+                        await self._table.read_closed(self._virtual, MAX_MISSED), time.monotonic()
+                    )
+                await self._delete_missed()
+                await asyncio.sleep(EXCHANGE_TIME)
+                await self._delete_missed()
+                if len(self._alive) == len(self._peers) and not self._purge.is_set():
+                    self._missed.clear()
+
+    async def _delete_missed(self) -> None:
+        self._missed.add((), time.monotonic())
+        for size, body in join_records(self._missed.all()):
+            self._table.delete_copies(size, body)
+            for peer in self._peers:
+                peer.send([encode(Kind.STALE, size, body)])
+            await asyncio.sleep(PURGE_PAUSE)
 
     async def _copy_repeatedly(self) -> None:
         """Copy all connections when something changed, and those that are used here before their copies

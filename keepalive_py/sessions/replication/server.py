@@ -105,6 +105,8 @@ class ReplicationServer:
             self._table.expect_offsets(size, body)
         elif kind == Kind.ENDED:
             self._table.delete(size, body)
+        elif kind == Kind.STALE:
+            self._table.delete_copies(size, body)
         return ()
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:

@@ -41,6 +41,7 @@ ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
+CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 MAX_UDP_TIME: Final = 600  # s; a UDP flow that has more left is a copy
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 LOG_THRESHOLD: Final = 100  # packets in one datagram
@@ -105,6 +106,17 @@ class ConnectionTable:
             if not number % ENTRY_BATCH_SIZE:
                 await asyncio.sleep(0)
         yield used, copies
+
+    async def read_closed(self, virtual: Container[bytes], limit: int) -> list[Ends]:
+        """Return the ends of closed connections to these addresses that the kernel still has. Other tasks run
+        in between. Raises KernelError."""
+        closed: list[Record] = []
+        for number, view in enumerate(sessions.entries(), 1):
+            if len(closed) < limit and (record := _decode(view, CLOSED_STATES)[0]):
+                closed += select_destinations([record], virtual)
+            if not number % ENTRY_BATCH_SIZE:
+                await asyncio.sleep(0)
+        return extract_ends(closed)
 
     def _is_used(self, record: Record, timeout: int) -> bool:
         return timeout > self.copy_time if record[0] == Protocol.TCP else timeout <= MAX_UDP_TIME
@@ -178,6 +190,14 @@ class ConnectionTable:
         ends are malformed."""
         for _ in self._request(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size):
             pass  # an entry that has ended already
+
+    def delete_copies(self, size: int, ends: bytes) -> None:
+        """Like `delete`, but a connection that is used here stays: the client may have reused its port."""
+        entries = self.find(size, ends).items()
+        copies = (
+            each for each, timeout in entries if each[-1] in OPEN_STATES and not self._is_used(each, timeout)
+        )
+        self.delete(size, b"".join(extract_ends(copies)))
 
     def _request(self, encode: partial[bytes], records: bytes, length: int) -> Iterator[tuple[int, Message]]:
         """Send a request for each record of this length, and yield each answer with the index of its record.

@@ -1,0 +1,72 @@
+"""Who may copy connections to a node, and certificates that are renewed."""
+
+import asyncio
+import ssl
+from collections import Counter
+from ipaddress import ip_address
+from types import SimpleNamespace
+
+import pytest
+
+from keepalive_py.config.blocks.session_replication import SessionReplication
+from keepalive_py.lab.cluster import create_certificate
+from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.sessions.replication.messages import HEADER, TIME, VERSION, Kind, Settings, encode
+from keepalive_py.sessions.replication.peer import create_contexts
+from keepalive_py.sessions.replication.pending import MissedEnds
+from keepalive_py.sessions.replication.server import ReplicationServer
+from keepalive_py.system.state_directory import StateDirectory
+
+
+def settings_in(directory):
+    directory.mkdir()
+    certificate, key = map(str, create_certificate(directory))
+    return Settings("127.0.0.1", (), 0, certificate, key, "", (), (), (), 0.0, b"")
+
+
+async def is_answered(settings, context, version):
+    server = ReplicationServer(settings, create_contexts(settings)[1], None, Counter())
+    await server.start()
+    try:
+        reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=context)
+        writer.write(encode(Kind.HELLO, version) + encode(Kind.PING, 0, TIME.pack(0)))
+        try:
+            return (await reader.readexactly(HEADER.size))[0] == Kind.PONG
+        finally:
+            writer.transport.abort()
+    except (OSError, EOFError):
+        return False
+    finally:
+        server.close()
+
+
+@pytest.mark.parametrize("who", ["member", "no certificate", "another certificate", "another protocol"])
+async def test_only_a_member_with_the_same_protocol_is_answered(who, tmp_path):
+    settings, other = settings_in(tmp_path / "a"), settings_in(tmp_path / "b")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if who != "no certificate":
+        own = other if who == "another certificate" else settings
+        context.load_cert_chain(own.certificate, own.key)
+    assert await is_answered(settings, context, VERSION + (who == "another protocol")) == (who == "member")
+
+
+async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_path):
+    files, other = settings_in(tmp_path / "a"), settings_in(tmp_path / "b")
+    block = SessionReplication(
+        members=(ip_address("127.0.0.1"),), certificate=files.certificate, key=files.key
+    )
+    component, config = SessionReplicator("ipvs", StateDirectory("")), SimpleNamespace(virtual_servers=())
+    first = component._settings = await component._find_settings(config, block)
+    for name, is_same in (("certificate", True), ("key", False)):
+        (tmp_path / getattr(other, name)).replace(getattr(files, name))
+        assert (await component._find_settings(config, block) == first) is is_same
+
+
+def test_missed_ends_are_forgotten_with_their_copies_or_when_the_port_is_reused():
+    missed = MissedEnds(10)
+    missed.add([b"a"], 0)
+    missed.add([b"b", b"c"], 5)
+    missed.discard([b"b1"])
+    missed.add([], 11)
+    assert missed.all() == [b"c"]
