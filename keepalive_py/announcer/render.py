@@ -21,7 +21,8 @@ from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.aliases.python import add_members
 from keepalive_py.announcer.bird_names import protocol_names
 from keepalive_py.announcer.vips import vips_of
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network, attributes_of
+from keepalive_py.config.blocks.bgp_attributes import RouteAttributes, format_community
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE, session_replication_of
 from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.model import Config
@@ -71,6 +72,11 @@ def render(
         undefined=jinja2.StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
     environment.filters["bird_names"] = protocol_names
+    environment.filters["community"] = format_community
+    if daemon == "exabgp" and template is None:
+        for peer in block.peers:
+            if peer.local is None:
+                raise ConfigError(f"peer {peer.name} needs a `local` address, which ExaBGP does not choose")
     try:
         return environment.from_string(clean_text(path.read_bytes())).render(values(config, block, switch))
     except (jinja2.TemplateError, ValueError) as error:
@@ -110,12 +116,15 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
             "peers": block.peers,
             "router_id": router_id(addresses),
             "local_routes": local_routes(config),
+            "attribute_groups": {version: attribute_groups(block, version) for version in families},
         }
     peer = peer_of(block, switch.peer)
     nodes = nodes_of(peer, switch)
     families = {
         version: prefixes for version, prefixes in families.items() if version == peer.address.version
     }
+    if not families:
+        raise ConfigError(f"peer {peer.name} gets no route: there is no prefix of IPv{peer.address.version}")
     mates = [mate for mate in switch.mates if mate.version == peer.address.version]
     switch_values = {
         "nodes": nodes,
@@ -124,6 +133,17 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         "router_id": router_id([switch.router_id, peer.address, _low(peer.address)]),
     }
     return {**common, **switch_values, "families": families, "peers": nodes}
+
+
+def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Address], RouteAttributes]]:
+    """Return the addresses that have the same attributes. The last group has none: it is for all others."""
+    common = attributes_of(block)
+    groups: dict[RouteAttributes, list[Address]] = {}
+    for vip in block.vips:
+        attributes = common.merged(attributes_of(vip))
+        if vip.address.version == version and attributes != common:
+            groups.setdefault(attributes, []).append(vip.address)
+    return [*((addresses, attributes) for attributes, addresses in groups.items()), ([], common)]
 
 
 def local_ranges(config: Config) -> dict[int, list[Network]]:
@@ -151,7 +171,21 @@ def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]]) -> str
     words = [f"--prefix {prefix}" for prefixes in families.values() for prefix in prefixes]
     words += [] if block.interface == "kavip" else [f"--interface {block.interface}"]
     words += [] if block.drain_interface == "kadrain" else [f"--drain-interface {block.drain_interface}"]
-    return " ".join(words + [f"--prepend {block.local_as}"] * block.prepend)
+    words += [f"--prepend {block.local_as}"] * block.prepend
+    words += attribute_options(attributes_of(block), "")
+    for vip in block.vips:
+        words += attribute_options(attributes_of(vip), f"@{vip.address}")
+    return " ".join(words)
+
+
+def attribute_options(attributes: RouteAttributes, suffix: str) -> list[str]:
+    options = [
+        *(("community", format_community(each)) for each in attributes.communities),
+        *(("large-community", format_community(each)) for each in attributes.large_communities),
+        ("local-preference", attributes.local_preference),
+        ("med", attributes.med),
+    ]
+    return [f"--{name} {value}{suffix}" for name, value in options if value is not None]
 
 
 def ctl_path() -> str:

@@ -19,6 +19,8 @@ from keepalive_py.lab.waiting import eventually
 
 DEVNULL = subprocess.DEVNULL
 FRR = Path("/usr/lib/frr")
+MANAGER = FRR / "mgmtd"  # of FRR 9 and newer; the other daemons find it at a fixed path
+OWN_RUN_DIRECTORY: Final = 'mkdir -p /run/frr && mount --bind "$0" /run/frr && exec "$@"'
 
 
 class RoutingDaemonProcess(Protocol):
@@ -70,7 +72,7 @@ class BirdProcess:
     def draining_gateways(self, address: str) -> set[str]:
         """Return the gateways to `address` whose routes have GRACEFUL_SHUTDOWN and local preference 0."""
         routes = re.split(r"^.*\bunicast\b", self.query(f"show route for {address} all"), flags=re.M)[1:]
-        draining = [route for route in routes if "(65535,0)" in route and "BGP.local_pref: 0\n" in route]
+        draining = [route for route in routes if "(65535,0)" in route and "local_pref: 0\n" in route]
         return {match[1] for route in draining if (match := re.search(r"via (\S+)", route))}
 
 
@@ -91,7 +93,8 @@ class FrrProcess:
         return f"{directory}/"
 
     def start(self) -> None:
-        self.processes = [self._start(name) for name in self.daemons]
+        names = ("mgmtd", *self.daemons) if MANAGER.exists() else self.daemons
+        self.processes = [self._start(name) for name in names]
         self.namespace.output(["vtysh", "--vty_socket", str(self.directory), "-f", str(self.config)])
 
     def _start(self, name: str) -> subprocess.Popen[bytes]:
@@ -99,12 +102,15 @@ class FrrProcess:
         shutil.chown(home, "frr", "frr")  # FRR runs as this user
         (home / f"{name}.vty").unlink(missing_ok=True)
         (home / f"{name}.conf").write_text("")
-        options = ["--bfdctl", f"{home}/bfdd.ctl"] if name == "bfdd" else []
+        options = ["--bfdctl", f"{home}/bfdd.ctl"] if name == "bfdd" and not MANAGER.exists() else []
         argv = [
             str(FRR / name), "-u", "frr", "-g", "frr", "-z", f"{home}/zserv", "-i", f"{home}/{name}.pid",
-            "--vty_socket", str(home), "-P", "0", "-f", f"{home}/{name}.conf",
-            "--log", f"file:{home}/{name}.log", *options,
+            "--vty_socket", str(home), "-P", "0", "--log", f"file:{home}/{name}.log", *options,
         ]  # fmt: skip
+        if MANAGER.exists():
+            argv = ["unshare", "--mount", "sh", "-c", OWN_RUN_DIRECTORY, str(home), *argv]
+        else:
+            argv += ["-f", f"{home}/{name}.conf"]
         process = spawn(self.namespace, argv)
         eventually((home / f"{name}.vty").exists, within=LIMIT, what=f"the vty socket of {name}")
         return process

@@ -3,8 +3,6 @@ BIRD and FRR over IPv6 (the cluster uses IPv4), ExaBGP and GoBGP with a feed."""
 
 from __future__ import annotations
 
-import os
-import sys
 import tempfile
 from collections.abc import Iterator
 from functools import partial
@@ -14,18 +12,17 @@ from typing import Any
 import pytest
 from lab.daemons import PreloadedKeepalivePy
 from lab.preload import Preload
+from lab.routing_daemons import PROCESSES
 
 from keepalive_py.announcer.render import Switch
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.lab.cluster import NO_SYSLOG, MakeDaemon, rendered
 from keepalive_py.lab.namespace import Namespace, link
-from keepalive_py.lab.routing import PROCESSES as LAB_PROCESSES
-from keepalive_py.lab.routing import BirdProcess, kill_processes, spawn
+from keepalive_py.lab.routing import BirdProcess
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.system import stored_files
 
-CTL = Path(sys.executable).parent / "keepalive-ctl"
 VIPS = {4: "192.0.2.10", 6: "2001:db8:1::10"}
 PREFIXES = {4: "192.0.2.0/24", 6: "2001:db8:1::/64"}
 NODE = {4: "10.1.1.2", 6: "2001:db8::2"}
@@ -60,58 +57,6 @@ virtual_server {vip} 80 {{
 """
 
 
-class GobgpProcess:
-    """gobgpd, and the feed beside it."""
-
-    def __init__(self, home: Namespace, directory: Path, text: str) -> None:
-        self.home = home
-        self.config = directory / "gobgp.conf"
-        self.config.write_text(text)
-        self.children: list[Any] = []
-
-    @staticmethod
-    def location(directory: Path) -> str:
-        return "127.0.0.1:50051"
-
-    def start(self) -> None:
-        api = self.location(self.config.parent)
-        gobgpd = ["gobgpd", "-f", str(self.config), "--api-hosts", api, "--pprof-disable"]
-        comment = next(line for line in self.config.read_text().splitlines() if "feed gobgp" in line)
-        options = comment.partition("feed gobgp")[2].split()
-        feed = [str(CTL), "announcer", "feed", "gobgp", "--api", api, *options]
-        self.children = [spawn(self.home, argv) for argv in (gobgpd, feed)]
-
-    def kill(self) -> None:
-        kill_processes(self.children)
-
-
-class ExabgpProcess:
-    """ExaBGP, which starts the feed itself."""
-
-    def __init__(self, home: Namespace, directory: Path, text: str) -> None:
-        self.home, self.directory = home, directory
-        (directory / "exabgp.conf").write_text(text)
-        self.children: list[Any] = []
-
-    @staticmethod
-    def location(directory: Path) -> str:
-        return f"{directory}/pipe"
-
-    def start(self) -> None:
-        for name in ("pipe.in", "pipe.out"):
-            os.mkfifo(self.directory / name, 0o600)
-        (self.directory / "run").symlink_to(self.directory)  # ExaBGP looks for its pipes in ROOT/run
-        options = {"daemon.user": "root", "api.pipename": "pipe", "daemon.daemonize": "false"}
-        variables = [f"exabgp.{name}={value}" for name, value in options.items()]
-        exabgp = ["exabgp", "--root", str(self.directory), str(self.directory / "exabgp.conf")]
-        self.children = [spawn(self.home, ["env", *variables, *exabgp])]
-
-    def kill(self) -> None:
-        kill_processes(self.children)
-
-
-# How to start each routing daemon of the node. The test runs for all that the configuration knows.
-PROCESSES = {**LAB_PROCESSES, "gobgp": GobgpProcess, "exabgp": ExabgpProcess}
 IPV6 = {"bird", "frr"}  # the cluster of test_cluster.py runs them over IPv4
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from lab.routing_daemons import has_exabgp_4
 
 from keepalive_py.announcer.bird_names import KEYWORDS
 from keepalive_py.announcer.render import Switch
@@ -44,7 +45,14 @@ SIX = """
     }
 """
 MORE = """
+    community no-export
+    med 0
+    vip 2001:db8:1::9 {
+        local_preference 4294967295
+    }
     vip 203.0.113.9 {
+        community 65000:1
+        large_community 4200000000:0:1
     }
     interface vips
     drain_interface drained
@@ -56,11 +64,12 @@ MORE = """
     }
 """
 TEXTS = {"v4": FOUR, "v6": SIX, "both": FOUR + SIX, "more": FOUR + SIX + MORE}
+TEXTS["a peer without a prefix"] = FOUR + SIX.replace("prefix 2001:db8:1::/64", "")
 CHECKS = {
     "bird": ["bird", "-p", "-c"],
     "frr": ["vtysh", "-C", "-f"],
     "gobgp": ["gobgpd", "--dry-run", "-f"],
-    "exabgp": ["exabgp", "--test"],
+    "exabgp": ["exabgp", "--test" if has_exabgp_4() else "validate"],
 }
 SWITCHES = {
     "tor1": Switch("tor1", (ip_address("10.0.2.2"),), (ip_address("10.0.9.2"),)),
@@ -73,7 +82,9 @@ def check(kind: str, text: str, directory: Path) -> None:
     path.write_text(text)
     directory.chmod(0o755)
     told = subprocess.run([*CHECKS[kind], str(path)], capture_output=True, text=True, check=False, timeout=60)
-    assert told.returncode == 0, f"{told.stdout}{told.stderr}\n{text}"
+    assert (told.returncode, "syntax error" in told.stdout) == (0, False), (
+        f"{told.stdout}{told.stderr}\n{text}"
+    )
 
 
 @pytest.mark.parametrize("which", TEXTS)
@@ -120,3 +131,10 @@ def test_bird_takes_the_name_of_a_peer_or_it_is_refused(name):
 def test_an_interface_that_would_be_syntax_is_refused(name):
     with pytest.raises(ConfigError, match="interface name"):
         rendered(f'{HEAD}{FOUR}interface "{name}"\n}}\n', "frr")
+
+
+def test_what_would_not_load_is_refused():
+    with pytest.raises(ConfigError, match="peer tor1 needs a `local` address"):
+        rendered(f"{HEAD}{FOUR}}}\n".replace("local 10.0.1.2", ""), "exabgp")
+    with pytest.raises(ConfigError, match="no prefix of IPv6"):
+        rendered(f"{HEAD}{TEXTS['a peer without a prefix']}}}\n", "bird", SWITCHES["tor2"])

@@ -1,4 +1,4 @@
-"""ExaBGP 4, read over its named pipes as exabgpcli(1) does.
+"""ExaBGP 4 and 5, read over its named pipes as exabgpcli(1) does.
 
 ExaBGP does not read addresses from interfaces: it announces what its child, the feed, prints. `show adj-rib
 out` lists that for each neighbour. A command is written to NAME.in; the reply is read from NAME.out, up to a
@@ -13,6 +13,7 @@ import errno
 import os
 import re
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, TextIO
@@ -30,12 +31,12 @@ from keepalive_py.announcer.routing.client import (
     read_until,
 )
 from keepalive_py.announcer.routing.feed import (
-    GRACEFUL_SHUTDOWN,
     RouteFeed,
     Routes,
     RouteSource,
     host_network,
 )
+from keepalive_py.config.blocks.bgp_attributes import format_community
 from keepalive_py.net import Address
 from keepalive_py.system.atomic_write import open_fifo
 
@@ -46,7 +47,11 @@ SUCCESS: Final = "done"
 END: Final = re.compile(rb"^(done|error|shutdown)\n", re.MULTILINE)
 
 SUMMARY: Final = re.compile(r"^\s*(?P<peer>[0-9A-Fa-f:.]+)\s+(?P<asn>\d+)\s+(?P<rest>.*)$")
-ROUTE: Final = re.compile(r"neighbor (?P<peer>\S+).*? (?P<prefix>[0-9A-Fa-f:.]+/\d+) ")
+# ExaBGP 5 leaves out the first word.
+ROUTE: Final = re.compile(
+    r"^\s*(?:neighbor )?(?P<peer>[0-9A-Fa-f:.]+)(?: .*?)? (?P<prefix>[0-9A-Fa-f:.]+/\d+) "
+)
+COMPARE_INTERVAL: Final = 30.0  # seconds between two looks of the feed at what ExaBGP announces
 
 
 class Client(RoutingDaemonClient):
@@ -142,25 +147,56 @@ def parse_routes(text: str) -> dict[str, set[Address]]:
 
 
 class Feed(RouteFeed):
-    """Prints lines of the text API for ExaBGP, which runs the feed as its child."""
+    """Prints lines of the text API for ExaBGP, which runs the feed as its child.
+
+    ExaBGP keeps the routes of a feed that has ended, so the feed asks for them and withdraws those that it
+    does not want."""
 
     is_child = True
 
     def __init__(self, source: RouteSource, location: str = "", output: TextIO | None = None) -> None:
         super().__init__(source, location)
         self._output = output or sys.stdout
-        self._announced: dict[Address, bool] = {}
+        self._announced: dict[Address, bool | None] = {}  # None: by another feed
+        self._compare_at = 0.0
+        self._partial_line = b""
 
     async def send(self, routes: Routes) -> None:
         for address in self._announced.keys() - routes.keys():
             print(f"withdraw route {host_network(address)} next-hop self", file=self._output)
         for address, drained in routes.items():
             if self._announced.get(address) is not drained:
-                attributes = self._attributes() if drained else ""
+                attributes = self._attributes(address, drained)
                 print(f"announce route {host_network(address)} next-hop self{attributes}", file=self._output)
+        if time.monotonic() >= self._compare_at:
+            self._compare_at = time.monotonic() + COMPARE_INTERVAL
+            print("show adj-rib out", file=self._output)
         self._output.flush()
         self._announced = dict(routes)
 
-    def _attributes(self) -> str:
-        path = f" as-path [ {' '.join(map(str, self.source.prepend))} ]" if self.source.prepend else ""
-        return f" community [{GRACEFUL_SHUTDOWN}]{path}"
+    def on_input(self, data: bytes) -> bool:
+        lines, _, self._partial_line = (self._partial_line + data).rpartition(b"\n")
+        listed = {
+            address for routes in parse_routes(lines.decode(errors="replace")).values() for address in routes
+        }
+        unknown = [
+            address
+            for address in listed
+            if address not in self._announced and any(address in prefix for prefix in self.source.prefixes)
+        ]
+        self._announced.update(dict.fromkeys(unknown))
+        return bool(unknown)
+
+    def _attributes(self, address: Address, is_draining: bool) -> str:
+        attributes, prepend = self.source.attributes_of(address, is_draining=is_draining), self.source.prepend
+        text = ""
+        for name, values in (
+            ("community", attributes.communities),
+            ("large-community", attributes.large_communities),
+        ):
+            text += f" {name} [{' '.join(map(format_community, values))}]" if values else ""
+        for name, number in (("local-preference", attributes.local_preference), ("med", attributes.med)):
+            text += "" if number is None else f" {name} {number}"
+        if is_draining and prepend:  # ExaBGP sends a path as it is, without the AS that others add to it
+            text += f" as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
+        return text

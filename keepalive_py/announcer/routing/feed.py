@@ -14,12 +14,14 @@ from typing import ClassVar, Final
 
 from keepalive_py.announcer.routing.client import RoutingDaemonError
 from keepalive_py.config.blocks.bgp_announcer import Network
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.config.blocks.bgp_attributes import RouteAttributes
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.errors import KernelError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.system.log import LogOnce
 
-GRACEFUL_SHUTDOWN: Final = "65535:0"  # community, RFC 8326
+RETRY_INTERVAL: Final = 0.1  # seconds after the addresses could not be read
 
 Routes = Mapping[Address, bool]  # whether the address is draining
 
@@ -27,12 +29,17 @@ Routes = Mapping[Address, bool]  # whether the address is draining
 @dataclass(frozen=True, slots=True)
 class RouteSource:
     """The interfaces and prefixes that routes are made of. `prepend` is prepended to the AS path of draining
-    addresses."""
+    addresses. `attributes` are by address; None has those of all."""
 
     interface: str
     drain_interface: str
     prefixes: tuple[Network, ...]
     prepend: tuple[int, ...] = ()
+    attributes: Mapping[Address | None, RouteAttributes] = field(default_factory=dict)
+
+    def attributes_of(self, address: Address, *, is_draining: bool) -> RouteAttributes:
+        common, own = (self.attributes.get(key, RouteAttributes()) for key in (None, address))
+        return common.merged(own).draining() if is_draining else common.merged(own)
 
     def routes(self, kernel: Rtnetlink) -> Routes:
         """Read the addresses. Raise KernelError, OSError."""
@@ -62,13 +69,17 @@ class RouteFeed(abc.ABC):
     async def send(self, routes: Routes) -> None:
         """Announce these routes and withdraw all others of ours. Raise RoutingDaemonError."""
 
+    def on_input(self, data: bytes) -> bool:
+        """Take what the routing daemon writes to its child. Return whether `send` has more to do now."""
+        return False
+
 
 def host_network(address: Address) -> str:
     return f"{address}/{address.max_prefixlen}"
 
 
 async def run_feed(feed: RouteFeed, changed: asyncio.Event, interval: float) -> None:
-    """Send the routes after every change and every `interval` seconds. Raise KernelError, OSError."""
+    """Send the routes after every change and every `interval` seconds. Raise OSError."""
     kernel = Rtnetlink()
     problems = LogOnce()
     while True:
@@ -79,6 +90,11 @@ async def run_feed(feed: RouteFeed, changed: asyncio.Event, interval: float) -> 
         except RoutingDaemonError as error:
             if problems.is_new("routing daemon", str(error)):
                 print(error, file=sys.stderr, flush=True)
+        except KernelError as error:  # changes interrupt a dump; the routes stay until one is complete
+            if problems.is_new("kernel", str(error)):
+                print(f"{error}; retrying", file=sys.stderr, flush=True)
+            await asyncio.sleep(RETRY_INTERVAL)
+            continue
         try:
             await asyncio.wait_for(changed.wait(), interval)
         except TimeoutError:

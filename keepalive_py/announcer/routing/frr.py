@@ -45,11 +45,12 @@ class Client(RoutingDaemonClient):
         return await parse_in_thread("FRR", parse_sessions, summary, await self.bfd())
 
     async def bfd(self) -> dict[str, str]:
-        """Return the state of BFD by peer, or nothing if bfdd does not run."""
-        if not (self.directory / "bfdd.vty").exists():
+        """Return the state of BFD by peer, or nothing if bfdd does not answer."""
+        try:
+            _, peers = await self.query("bfdd", "enable", "show bfd peers json")
+            return await parse_in_thread("FRR", parse_bfd, peers)
+        except RoutingDaemonError:  # its socket stays when it ends, and bgpd goes on without it
             return {}
-        _, peers = await self.query("bfdd", "enable", "show bfd peers json")
-        return await parse_in_thread("FRR", parse_bfd, peers)
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
         tables = [(session.name, family) for session in sessions for family in sorted(session.families)]

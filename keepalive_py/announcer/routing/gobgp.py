@@ -19,15 +19,17 @@ from keepalive_py.announcer.routing.client import (
     run,
     run_json,
 )
-from keepalive_py.announcer.routing.feed import GRACEFUL_SHUTDOWN, RouteFeed, Routes, host_network
+from keepalive_py.announcer.routing.feed import RouteFeed, Routes, host_network
 from keepalive_py.config.blocks.bgp_announcer import Network
+from keepalive_py.config.blocks.bgp_attributes import RouteAttributes, format_community
 from keepalive_py.net import Address
 
 ESTABLISHED: Final = 6  # SessionState of gobgp.proto
 STATES: Final = ("unknown", "idle", "connect", "active", "opensent", "openconfirm", "established")
 AFI: Final = {1: 4, 2: 6}
-COMMUNITIES: Final = 8  # type of the path attribute, RFC 1997
-GRACEFUL_SHUTDOWN_NUMBER: Final = 0xFFFF0000
+AS_PATH, MED, LOCAL_PREF, COMMUNITIES, LARGE_COMMUNITIES = 2, 4, 5, 8, 32  # types of path attributes
+
+Route = tuple[RouteAttributes, tuple[int, ...]]  # with its AS path
 
 
 def _command(location: str) -> list[str]:
@@ -69,18 +71,26 @@ class Feed(RouteFeed):
             for address in current.keys() - wanted.keys():
                 await self._change("del", address)
             for address, drained in wanted.items():
-                if current.get(address) is not drained:
-                    await self._change("add", address, *self._attributes(drained))
+                attributes = self.source.attributes_of(address, is_draining=drained)
+                route = attributes, self.source.prepend if drained else ()
+                if current.get(address) != route:
+                    await self._change("add", address, *_words(route))
 
     async def _change(self, verb: str, address: Address, *attributes: str) -> None:
         words = ["global", "rib", verb, "-a", f"ipv{address.version}", host_network(address)]
         await run([*_command(self.location), *words, *attributes])
 
-    def _attributes(self, drained: bool) -> list[str]:
-        if not drained:
-            return []
-        path = ["aspath", " ".join(map(str, self.source.prepend))] if self.source.prepend else []
-        return ["community", GRACEFUL_SHUTDOWN, *path]
+
+def _words(route: Route) -> list[str]:
+    attributes, path = route
+    values = {
+        "community": ",".join(map(format_community, attributes.communities)),
+        "large-community": ",".join(map(format_community, attributes.large_communities)),
+        "local-pref": attributes.local_preference,
+        "med": attributes.med,
+        "aspath": " ".join(map(str, path)),
+    }
+    return [word for name, value in values.items() if value not in ("", None) for word in (name, str(value))]
 
 
 def parse_sessions(reply: Any) -> list[Session]:
@@ -110,20 +120,28 @@ def parse_routes(reply: Any) -> set[Address]:
     return {address for address in addresses if address is not None}
 
 
-def parse_table(reply: Any, prefixes: Sequence[Network]) -> dict[Address, bool]:
-    """Return the host routes in `prefixes` of `gobgp -j global rib`, and whether they are draining."""
+def parse_table(reply: Any, prefixes: Sequence[Network]) -> dict[Address, Route]:
+    """Return the host routes in `prefixes` of `gobgp -j global rib`, without those learned from a peer."""
     return {
-        address: any(GRACEFUL_SHUTDOWN_NUMBER in _communities(path) for path in reply[text])
+        address: _route(path)
         for text in (reply if isinstance(reply, dict) else ())
         if (address := host_route(text)) is not None and any(address in prefix for prefix in prefixes)
+        for path in reply[text]
+        if isinstance(path, dict) and address_or_none(path.get("neighbor-ip")) is None
     }
 
 
-def _communities(path: Any) -> list[int]:
-    attributes = path.get("attrs", ()) if isinstance(path, dict) else ()
-    return [
-        number
-        for attribute in attributes
-        if attribute.get("type") == COMMUNITIES
-        for number in attribute["communities"]
-    ]
+def _route(path: dict[str, Any]) -> Route:
+    by_type = {attribute.get("type"): attribute for attribute in path.get("attrs") or ()}
+
+    def value(kind: int, name: str) -> Any:
+        return by_type.get(kind, {}).get(name)
+
+    large = value(LARGE_COMMUNITIES, "value") or ()
+    attributes = RouteAttributes(
+        tuple(sorted(divmod(number, 1 << 16) for number in value(COMMUNITIES, "communities") or ())),
+        tuple(sorted((each["ASN"], each["LocalData1"], each["LocalData2"]) for each in large)),
+        value(LOCAL_PREF, "value"),
+        value(MED, "metric"),
+    )
+    return attributes, tuple(number for part in value(AS_PATH, "as_paths") or () for number in part["asns"])

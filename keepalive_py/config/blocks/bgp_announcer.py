@@ -23,6 +23,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
 from keepalive_py.config.blocks.bfd_instance import Milliseconds
+from keepalive_py.config.blocks.bgp_attributes import MAX_NUMBER, CommunityKind, RouteAttributes
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.spelling import nearest
@@ -181,6 +182,25 @@ class AnnouncedVip:
         repeated=True,
         default=(),
         doc="Service that counts; by default all services of the address.",
+    )
+    communities: tuple[tuple[int, ...], ...] = keyword(
+        "community", CommunityKind(), repeated=True, default=(), doc="BGP community of the address."
+    )
+    large_communities: tuple[tuple[int, ...], ...] = keyword(
+        "large_community",
+        CommunityKind("AS:N:N", is_large=True),
+        repeated=True,
+        default=(),
+        doc="Large BGP community (RFC 8092) of the address.",
+    )
+    local_preference: int | None = keyword(
+        "local_preference",
+        Integer(0, MAX_NUMBER),
+        default=None,
+        doc="Local preference of the address, for peers in the same AS.",
+    )
+    med: int | None = keyword(
+        "med", Integer(0, MAX_NUMBER), default=None, doc="Multi-exit discriminator of the address."
     )
     where: Span | None = field(default=None, compare=False)
 
@@ -401,6 +421,25 @@ class BgpAnnouncer:
     bfd_multiplier: int = keyword(
         "bfd_multiplier", Integer(2, 255), default=3, doc="BFD multiplier in rendered configurations."
     )
+    communities: tuple[tuple[int, ...], ...] = keyword(
+        "community", CommunityKind(), repeated=True, default=(), doc="BGP community of all addresses."
+    )
+    large_communities: tuple[tuple[int, ...], ...] = keyword(
+        "large_community",
+        CommunityKind("AS:N:N", is_large=True),
+        repeated=True,
+        default=(),
+        doc="Large BGP community (RFC 8092) of all addresses.",
+    )
+    local_preference: int | None = keyword(
+        "local_preference",
+        Integer(0, MAX_NUMBER),
+        default=None,
+        doc="Local preference of all addresses, for peers in the same AS.",
+    )
+    med: int | None = keyword(
+        "med", Integer(0, MAX_NUMBER), default=None, doc="Multi-exit discriminator of all addresses."
+    )
     where: Span | None = field(default=None, compare=False)
 
     @classmethod
@@ -418,3 +457,9 @@ class BgpAnnouncer:
         for peer in values.get("peers", ()):
             if peer.uplink and peer.uplink not in uplinks:
                 draft.report("no-such-uplink", f"peer {peer.name}: there is no uplink {peer.uplink}")
+
+
+def attributes_of(block: BgpAnnouncer | AnnouncedVip) -> RouteAttributes:
+    """Return the attributes that the block itself names."""
+    own = RouteAttributes(block.communities, block.large_communities, block.local_preference, block.med)
+    return RouteAttributes().merged(own)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
+from until import until
 
 from keepalive_py.announcer.routing import exabgp, gobgp
-from keepalive_py.announcer.routing.feed import RouteSource
+from keepalive_py.announcer.routing.feed import RouteSource, run_feed
+from keepalive_py.config.blocks.bgp_attributes import RouteAttributes
+from keepalive_py.errors import KernelError
 from keepalive_py.kernel.links import InterfaceAddress, Link
 
 A, B, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
@@ -46,22 +50,27 @@ async def test_exabgp_receives_changes() -> None:
     assert out.getvalue().splitlines() == [
         "announce route 192.0.2.1/32 next-hop self",
         "announce route 2001:db8::1/128 next-hop self",
-        "announce route 192.0.2.1/32 next-hop self community [65535:0] as-path [ 65101 65101 ]",
+        "show adj-rib out",
+        "announce route 192.0.2.1/32 next-hop self community [65535:0] as-path [ 65101 65101 65101 ]",
         "withdraw route 2001:db8::1/128 next-hop self",
     ]
 
 
-# As GoBGP 3.10 prints it: announced, draining, and not in our prefixes.
+# As GoBGP 3.10 prints it: announced, draining, learned, and not in our prefixes.
 TABLE: dict[str, Any] = {
     "192.0.2.1/32": [{"attrs": [{"type": 1, "value": 2}, {"type": 3, "nexthop": "0.0.0.0"}]}],
     "192.0.2.2/32": [{"attrs": [{"type": 8, "communities": [4294901760]}]}],
+    "192.0.2.7/32": [{"attrs": [], "neighbor-ip": "10.0.1.1"}],
     "198.51.100.1/32": [{"attrs": []}],
     "192.0.2.0/24": [{"attrs": []}],
 }
 
 
 def test_the_table_of_gobgp_is_read() -> None:
-    assert gobgp.parse_table(TABLE, PREFIXES) == {A: False, B: True}
+    assert gobgp.parse_table(TABLE, PREFIXES) == {
+        A: (RouteAttributes(), ()),
+        B: (RouteAttributes().draining(), ()),
+    }
     assert gobgp.parse_table(None, PREFIXES) == {}
 
 
@@ -83,3 +92,33 @@ async def test_gobgp_receives_what_differs_from_its_table(monkeypatch: pytest.Mo
         "gobgp -u 10.0.0.1 -p 50051 global rib add -a ipv4 192.0.2.1/32 community 65535:0 aspath 65101 65101",
         "gobgp -u 10.0.0.1 -p 50051 global rib add -a ipv6 2001:db8::1/128",
     ]
+
+
+@pytest.mark.parametrize("start", ["neighbor 10.0.1.1", "10.0.1.1"], ids=["ExaBGP 4", "ExaBGP 5"])
+async def test_exabgp_loses_the_routes_of_an_earlier_feed(start):
+    out = io.StringIO()
+    sink = exabgp.Feed(SOURCE, output=out)
+    await sink.send({A: False})
+    routes = (f"{start} ipv4 unicast {address}/32 next-hop self\n" for address in (A, B, "198.51.100.1"))
+    reply = "".join(routes).encode()
+    assert [sink.on_input(part) for part in (reply[:70], reply[70:])] == [False, True]
+    await sink.send({A: False})
+    assert out.getvalue().splitlines()[2:] == ["withdraw route 192.0.2.2/32 next-hop self"]
+
+
+async def test_an_interrupted_dump_is_repeated_and_withdraws_nothing(monkeypatch):
+    dumps = [{A: False}, None, None, {A: True}]
+
+    def routes(_source, _kernel):
+        if (dump := dumps.pop(0)) is None:
+            raise KernelError("interrupted", 4)
+        return dump
+
+    out, changed = io.StringIO(), asyncio.Event()
+    monkeypatch.setattr(RouteSource, "routes", routes)
+    task = asyncio.create_task(run_feed(exabgp.Feed(SOURCE, output=out), changed, 60))
+    await until(out.getvalue)
+    changed.set()
+    await until(lambda: "65535:0" in out.getvalue())
+    task.cancel()
+    assert "withdraw" not in out.getvalue()

@@ -6,14 +6,23 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-from ipaddress import ip_network
+from collections.abc import Callable
+from functools import partial
+from ipaddress import ip_address, ip_network
 
 from keepalive_py.announcer.routing import feed_class
 from keepalive_py.announcer.routing.feed import RouteFeed, RouteSource, run_feed
 from keepalive_py.cli.commands import Command
 from keepalive_py.config.blocks.bgp_announcer import Network
+from keepalive_py.config.blocks.bgp_attributes import (
+    MAX_NUMBER,
+    RouteAttributes,
+    parse_community,
+    parse_large_community,
+)
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.kernel.links import Listener
+from keepalive_py.net import Address
 
 POLL_INTERVAL = 2.0  # seconds without a notification of the kernel
 
@@ -23,6 +32,31 @@ def network(text: str) -> Network:
         return ip_network(text)
     except ValueError:
         raise argparse.ArgumentTypeError(f"`{text}` is not a prefix") from None
+
+
+def number(text: str) -> int:
+    if not text.isdecimal() or int(text) > MAX_NUMBER:
+        raise ValueError(f"a number up to {MAX_NUMBER}")
+    return int(text)
+
+
+ATTRIBUTES: dict[str, tuple[str, Callable[[str], RouteAttributes]]] = {
+    "community": ("AS:N", lambda text: RouteAttributes(communities=(parse_community(text),))),
+    "large-community": (
+        "AS:N:N",
+        lambda text: RouteAttributes(large_communities=(parse_large_community(text),)),
+    ),
+    "local-preference": ("N", lambda text: RouteAttributes(local_preference=number(text))),
+    "med": ("N", lambda text: RouteAttributes(med=number(text))),
+}
+
+
+def attribute(parse: Callable[[str], RouteAttributes], text: str) -> tuple[Address | None, RouteAttributes]:
+    value, at, address = text.partition("@")
+    try:
+        return ip_address(address) if at else None, parse(value)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"`{text}` is invalid: {error}") from None
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -55,11 +89,26 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ASN",
         help="prepend ASN to the AS path of drained addresses",
     )
+    for name, (form, parse) in ATTRIBUTES.items():
+        parser.add_argument(
+            f"--{name}",
+            action="append",
+            default=[],
+            dest="attributes",
+            type=partial(attribute, parse),
+            metavar=f"{form}[@ADDRESS]",
+            help="set this attribute for one address, or for all",
+        )
     parser.add_argument("--api", default="", metavar="HOST:PORT", help="API address of gobgpd")
 
 
 def run(args: argparse.Namespace) -> int:
-    source = RouteSource(args.interface, args.drain_interface, tuple(args.prefix), tuple(args.prepend))
+    attributes: dict[Address | None, RouteAttributes] = {}
+    for address, value in args.attributes:
+        attributes[address] = attributes.get(address, RouteAttributes()).merged(value)
+    source = RouteSource(
+        args.interface, args.drain_interface, tuple(args.prefix), tuple(args.prepend), attributes
+    )
     feed = feed_class(args.daemon)
     assert feed is not None, "the choices of the parser have a feed"
     asyncio.run(run_until_closed(feed(source, args.api)))
@@ -76,8 +125,10 @@ async def run_until_closed(feed: RouteFeed) -> None:
         changed.set()
 
     def on_input() -> None:
-        if not os.read(0, 4096):
+        if not (data := os.read(0, 1 << 16)):
             closed.set()
+        elif feed.on_input(data):
+            changed.set()
 
     loop = asyncio.get_running_loop()
     loop.add_reader(listener, on_kernel_change)

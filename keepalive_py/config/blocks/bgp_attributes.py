@@ -1,0 +1,83 @@
+"""The BGP attributes of an announced address: their syntax in the configuration and for the feed. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.schema.declarations import BadValue, Kind
+from keepalive_py.config.schema.value_types import only_word
+from keepalive_py.dataclasses import dataclass, replace
+
+__all__ = ["MAX_NUMBER", "CommunityKind", "RouteAttributes", "parse_community", "parse_large_community"]
+
+MAX_NUMBER: Final = 2**32 - 1
+GRACEFUL_SHUTDOWN: Final = (65535, 0)  # RFC 8326
+WELL_KNOWN: Final = {"no-export": (65535, 65281), "no-export-subconfed": (65535, 65283)}  # RFC 1997
+
+Community = tuple[int, ...]
+
+
+def parse_community(text: str) -> Community:
+    """Raises ValueError."""
+    return WELL_KNOWN.get(text) or _numbers(text, 2, 65535)
+
+
+def parse_large_community(text: str) -> Community:
+    """Raises ValueError."""
+    return _numbers(text, 3, MAX_NUMBER)
+
+
+def _numbers(text: str, count: int, most: int) -> Community:
+    parts = text.split(":")
+    if len(parts) != count or not all(
+        part.isascii() and part.isdecimal() and int(part) <= most for part in parts
+    ):
+        raise ValueError(f"{count} numbers up to {most}, with colons between them")
+    return tuple(map(int, parts))
+
+
+def format_community(community: Community) -> str:
+    return ":".join(map(str, community))
+
+
+@dataclass(frozen=True, slots=True)
+class CommunityKind(Kind):
+    name: str = "AS:N | no-export"
+    is_large: bool = False
+
+    def parse(self, line: LogicalLine) -> Community:
+        text = only_word(line, self.name)
+        if line.text(2):
+            raise BadValue(f"`{line.keyword}` takes one community", expected="a line for each")
+        try:
+            return parse_large_community(text) if self.is_large else parse_community(text)
+        except ValueError as error:
+            raise BadValue(f"`{text}` is not a community", expected=str(error), code="bad-range") from None
+
+    def write(self, value: Community) -> str:
+        return format_community(value)
+
+
+@dataclass(frozen=True, slots=True)
+class RouteAttributes:
+    """None: the routing daemon chooses. Communities are sorted, so that equal attributes compare equal."""
+
+    communities: tuple[Community, ...] = ()
+    large_communities: tuple[Community, ...] = ()
+    local_preference: int | None = None
+    med: int | None = None
+
+    def merged(self, own: RouteAttributes) -> RouteAttributes:
+        """Return these with those of one address: communities add up, numbers are replaced."""
+        return RouteAttributes(
+            tuple(sorted({*self.communities, *own.communities})),
+            tuple(sorted({*self.large_communities, *own.large_communities})),
+            self.local_preference if own.local_preference is None else own.local_preference,
+            self.med if own.med is None else own.med,
+        )
+
+    def draining(self) -> RouteAttributes:
+        """A high local preference would keep the traffic on a draining node."""
+        lowered = replace(self, local_preference=None if self.local_preference is None else 0)
+        return lowered.merged(RouteAttributes((GRACEFUL_SHUTDOWN,)))
