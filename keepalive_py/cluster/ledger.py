@@ -63,6 +63,7 @@ class Ledger:
         self._cluster = cluster
         self._node = node
         self._items: dict[str, Item] = {}  # keys and records, as the watch has shown them
+        self._seen_at: dict[str, float] = {}  # when it showed each of them
         self._applied: dict[str, str | None] = {}
         self._pending: set[str] = set()  # names for which etcd needs a write
         self._is_due = asyncio.Event()
@@ -84,18 +85,28 @@ class Ledger:
         """Add an order that has no record: an earlier release has saved it."""
         self.known.setdefault(name, successor(None, value, times_of(value)[0], time.time()))
 
+    def remember_end(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
+        """Add the deletion of a key that a backup has from before there were records, if it was created
+        before `seen_at`: this node would know it unless it had ended."""
+        created_at = times_of(items[name].value)[0]
+        if RECORDS + name not in items and 0 < created_at < seen_at:
+            self.known.setdefault(name, Order(created_at, 1, None, time.time()))
+
     # ------------------------------------------------------------ from etcd
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply changes of keys and records, by their whole names."""
         if is_complete:
             self._items.clear()
+            self._seen_at.clear()
             self.keys.unreadable.clear()
         for key, item in items.items():
             if item.value is None:
                 self._items.pop(key, None)
+                self._seen_at.pop(key, None)
             else:
                 self._items[key] = Item(item.value, item.revision)
+                self._seen_at[key] = time.time()
         names = {key.removeprefix(RECORDS) for key in items}
         if is_complete or HORIZON in names:
             names |= {*self.known, *self._applied}
@@ -109,7 +120,8 @@ class Ledger:
         if name in self.keys.unreadable:
             return Decision(Order(0.0, 0, key.value), self.known.get(name), Action.NONE)
         is_rewritten = key.value is not None and key.revision > record.revision
-        stored = Stored(key.value, order, is_rewritten, times_of(key.value)[0])
+        seen_at = self._seen_at.get(name, 0.0) if items is self._items else 0.0
+        stored = Stored(key.value, order, is_rewritten, times_of(key.value)[0] or seen_at)
         return decide(self.known.get(name), stored, self._horizon(), now)
 
     def _horizon(self) -> float:
@@ -190,6 +202,14 @@ class Ledger:
             horizon = Order(0.0, 0, None, max(order.noted_at, self._horizon()))
             expected[RECORDS + HORIZON] = self._items.get(RECORDS + HORIZON, ABSENT).revision
             await self._client.commit(expected, [Write(RECORDS + name, None), _record(HORIZON, horizon)])
+
+    async def condition(self, name: str, is_expected: Callable[[str | None], bool]) -> dict[str, int]:
+        """Return the condition for a transaction that needs the present value of a key. Raises EtcdError if
+        that is not the expected one."""
+        item = await self._client.get(name)
+        if not is_expected(item.value):
+            raise EtcdError(f"etcd has another {name} than this node")
+        return {self._client.prefix + name: item.revision}
 
     async def _writes(self, name: str, order: Order) -> list[Write]:
         lease, expires_at = NO_LEASE, times_of(order.value)[1]

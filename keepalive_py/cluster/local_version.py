@@ -43,6 +43,7 @@ class LocalVersion:
         self.failed: Version | None = None
         self.edit = ""
         self.offered = ""
+        self.newest: Version | None = None  # of the cluster; this node may have the only copy of its texts
         self._state = state
         self._cluster = cluster
         self._unsaved: dict[str, bytes] = {}  # texts that are not on the disk
@@ -83,7 +84,8 @@ class LocalVersion:
                 "offered": self.offered,
             }
             needed = {self.offered, *((trial.previous, trial.version.digest) if trial else ())}
-            needed |= {running.digest, running.good_digest} if running else set()
+            for version in filter(None, (running, self.newest)):
+                needed |= {version.digest, version.good_digest}
             await asyncio.to_thread(self._write, value, contents, needed)
 
     def _write(self, value: Json, contents: tuple[bytes | None, ...], needed: set[str]) -> None:

@@ -90,7 +90,9 @@ class Membership:
         self._nodes.on_change = self._on_nodes_change
         self._on_nodes = parts.on_nodes
         self._position = Position(parts.state, block.name)
-        self._presence = Presence(client, self.node, self._describe)
+        self._presence = Presence(
+            client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
+        )
         self._rollout.on_running = self._presence.on_change
         ledger.readers = {OVERRIDES: self._overrides, MAINTENANCE: self._lock, CONFIGURATION: self._rollout}
         followed: dict[str, Part] = {NODES: self._nodes, SERVERS: self._registrations}
@@ -150,7 +152,7 @@ class Membership:
                 f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
                 f"not {self._position.revision}), restoring what it has lost"
             )
-            self._overrides.remember(self._ledger)
+            self._overrides.remember(self._ledger, snapshot.items, self._position.seen_at)
         self._registrations.on_read(0 if is_older else self._position.revision)
 
     def _on_nodes_change(self) -> None:

@@ -64,11 +64,14 @@ class ClusterOverrides:
             if shared := [key for key in keys if key in present and present[key].cluster]:
                 await self._table.delete(shared, author)
 
-    def remember(self, ledger: Ledger) -> None:
-        """Tell the ledger the overrides of this node that it does not know."""
+    def remember(self, ledger: Ledger, restored: Mapping[str, Item], seen_at: float) -> None:
+        """Tell the ledger what this node knew at `seen_at` without a record. `restored` are all keys."""
         for key, override in self._table.overrides.by_key.items():
             if override.cluster:
                 ledger.remember(OVERRIDES + name_of(key), format_override(override))
+        for name in restored:
+            if name.startswith(OVERRIDES):
+                ledger.remember_end(name, restored, seen_at)
 
     async def put(self, ledger: Ledger, overrides: Iterable[Override]) -> None:
         """Raises EtcdError."""

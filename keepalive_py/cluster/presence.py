@@ -23,15 +23,21 @@ MIN_INTERVAL: Final = 0.5  # seconds between two versions of the key
 
 
 class Presence:
-    """`describe` returns the state of this node, which is published when it changes. `is_full`: etcd
-    has refused it for lack of space."""
+    """`describe` returns the state of this node, which is published when it changes; `seen` returns what the
+    watch has shown of it. `is_full`: etcd has refused it for lack of space."""
 
     def __init__(
-        self, client: EtcdClient, node: str, describe: Callable[[], Awaitable[Mapping[str, Any]]]
+        self,
+        client: EtcdClient,
+        node: str,
+        describe: Callable[[], Awaitable[Mapping[str, Any]]],
+        seen: Callable[[], Mapping[str, Any] | None] | None = None,
     ) -> None:
         self.node = node
         self._client = client
         self._describe = describe
+        self._seen = seen
+        self._written_at = 0.0
         self._changed = asyncio.Event()
         self._lease = ""
         self._credit = MAX_CREDIT
@@ -54,6 +60,13 @@ class Presence:
                     await self._client.get(NODES + self.node)  # a full etcd gives none; is the member there?
                 elif not await self._client.renew_lease(self._lease):
                     self._lease, published = "", {}
+                # A request that timed out can still arrive after a later one.
+                if (
+                    self._seen
+                    and loop.time() - self._written_at > RENEW_INTERVAL
+                    and self._seen() != published
+                ):
+                    published = {}
                 self._credit = next_credit(self._credit, loop.time() - renewed_at)
                 renewed_at = loop.time()
             if is_due or not self.is_full:
@@ -79,7 +92,7 @@ class Presence:
                 log.warning(f"Cluster: cannot publish the state of this node: {error}; retrying")
             self.is_full = True
             return published
-        self.is_full = False
+        self.is_full, self._written_at = False, asyncio.get_running_loop().time()
         return state
 
     async def withdraw(self) -> None:

@@ -123,6 +123,7 @@ class Registrations:
         time_slice = TimeSlice()
         if is_complete:
             self.keys.unreadable.clear()
+            self._leases.clear()
         for name, item in items.items():
             self._apply(name, item)
             await time_slice.checkpoint()
@@ -174,6 +175,8 @@ class Registrations:
         """A key that was deleted while its lease is alive was deleted on purpose."""
         for name, lease in list(self._leases.items()):
             is_alive = await client.has_lease(lease)
+            # If the key is there, too, etcd was restored meanwhile.
+            is_alive = is_alive and (await client.get(SERVERS + name)).value is None
             if self._leases.get(name) == lease:
                 del self._leases[name]
                 if is_alive:

@@ -64,7 +64,7 @@ class Rollout:
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         if "" in items or is_complete:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
-            self._is_history_checked = False
+            self.local.newest, self._is_history_checked = self.newest, False
             self.changed.set()
 
     def _progress(self) -> Progress:
@@ -169,8 +169,12 @@ class Rollout:
         if good is not None and running is not None and running.identity == good.identity:
             good = replace(running, is_complete=True)  # which has its author, too
         for version in (newest, good):
-            if version is not None and (content := await self.local.text(version.digest)) is not None:
-                await self._versions.restore(version, content)
+            content = await self.local.text(version.digest) if version else None
+            if version and content is not None and await self._versions.content(version.number) != content:
+                condition = await self._ledger.condition(
+                    CONFIGURATION, lambda text: self.keys.read("", text) == newest
+                )
+                await self._versions.restore(version, content, condition)
         self._is_history_checked = self.newest is newest
 
     async def _content(self, version: Version) -> bytes:

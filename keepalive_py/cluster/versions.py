@@ -6,10 +6,11 @@ import asyncio
 import base64
 import hashlib
 import zlib
+from collections.abc import Mapping
 from typing import Final
 
 from keepalive_py.cluster.decisions.turns import Version
-from keepalive_py.cluster.etcd import EtcdClient, Write
+from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Write
 from keepalive_py.cluster.keys import Keys, parse_record
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.system import log
@@ -60,13 +61,10 @@ class Versions:
                 writes += [Write(f"{prefix}{kind}{old:08}", None) for kind in (TEXT, DESCRIPTION)]
         return writes
 
-    async def restore(self, version: Version, content: bytes) -> None:
-        """Save a version again if etcd has lost it."""
-        name = f"{DESCRIPTION}{version.number:08}"
-        item = await self._client.get(name)
-        saved = self.keys.read(f"{version.number:08}", item.value)
-        if item.value is None or (saved is not None and not saved.identity.matches(version.identity)):
-            await self._client.commit({name: item.revision}, self.writes(version, await pack(content)))
+    async def restore(self, version: Version, content: bytes, condition: Mapping[str, int]) -> None:
+        """Save a version again that etcd has lost. Raises EtcdError if the condition fails."""
+        if not await self._client.commit(condition, self.writes(version, await pack(content))):
+            raise EtcdError("the newest version has changed")
 
     async def all(self) -> list[Version]:
         """Return the versions, the newest first."""

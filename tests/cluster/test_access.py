@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lab.cluster_nodes import Nodes
 from lab.etcd import Etcd
+from until import until
 
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
 from keepalive_py.cluster.gateway import Gateway
@@ -17,9 +20,7 @@ from keepalive_py.dataclasses import replace
 PASSWORD = "secret"
 
 
-@pytest.fixture
-def block(tmp_path: Path) -> Iterator[Cluster]:
-    file = tmp_path / "node.pem"
+def issue(file: Path) -> None:
     subprocess.run(
         [
             "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes",
@@ -29,6 +30,12 @@ def block(tmp_path: Path) -> Iterator[Cluster]:
         ],
         check=True, capture_output=True,
     )  # fmt: skip
+
+
+@pytest.fixture
+def block(tmp_path: Path) -> Iterator[Cluster]:
+    file = tmp_path / "node.pem"
+    issue(file)
     (tmp_path / "password").write_text(f"{PASSWORD}\n")
     etcd = Etcd(tmp_path, certificate=file)
     etcd.start()
@@ -74,3 +81,67 @@ async def test_access_with_certificate_and_password(block: Cluster, tmp_path: Pa
     (tmp_path / "password").write_text("wrong")
     with pytest.raises(EtcdError, match="authentication failed"):
         await put(block)
+
+
+async def test_a_reload_reads_renewed_certificates(tmp_path):
+    file = tmp_path / "node.pem"
+    issue(file)
+    etcd = Etcd(tmp_path, certificate=file)
+    nodes = Nodes(tmp_path, etcd)
+    etcd.start()
+    try:
+        etcd.wait_ready()
+        node = await nodes.start(
+            "lvs1", more=f"ca {file}\ncertificate {file}\nkey {file.with_suffix('.key')}\n"
+        )
+        file.write_text("half written")
+        assert await node.ctl("reload") == await node.ctl("drain", "10.0.0.1") == 0
+        etcd.stop()
+        issue(file)
+        etcd.start()
+        etcd.wait_ready()
+        assert await node.ctl("reload") == await node.ctl("undrain", "10.0.0.1") == 0
+        await until(lambda: not node.membership.status()["error"])
+    finally:
+        await nodes.stop()
+        etcd.stop()
+
+
+async def test_a_jwt_is_renewed_when_roles_change_and_register_needs_only_its_pool(tmp_path, monkeypatch):
+    issue(tmp_path / "jwt.pem")
+    token = f"jwt,pub-key={tmp_path}/jwt.pem,priv-key={tmp_path}/jwt.key,sign-method=ES256"
+    monkeypatch.setenv("ETCD_AUTH_TOKEN", token)
+    monkeypatch.setenv("ETCD_BCRYPT_COST", "4")
+    (tmp_path / "password").write_text(PASSWORD)
+    etcd, root = Etcd(tmp_path), f"--user=root:{PASSWORD}"
+    block = Cluster(endpoints=tuple(etcd.urls), user="root", password_file=str(tmp_path / "password"))
+    gateway = Gateway(block)
+    etcd.start()
+    try:
+        etcd.wait_ready()
+        for line in (
+            f"user add root:{PASSWORD}", "user grant-role root root", f"user add shop:{PASSWORD}",
+            "role add shop",
+            "role grant-permission shop --prefix readwrite /keepalive_py/default/servers/shop/",
+            "user grant-role shop shop", "auth enable",
+        ):  # fmt: skip
+            etcd.control(*line.split()).check_returncode()
+        client = EtcdClient(gateway, "/test/")
+        await client.put("a", "1")
+        etcd.control(root, "role", "add", "another").check_returncode()
+        await client.put("a", "2")
+        assert register(block, "shop") == "registered as shop/10.0.0.9:80\n"
+        assert "permission denied" in register(block, "other")
+    finally:
+        await gateway.close()
+        etcd.stop()
+
+
+def register(block, pool):
+    """Return the first line of the command."""
+    words = f"register {pool} 10.0.0.9:80 --endpoint {block.endpoints[0]} --user shop --password-file"
+    command = [sys.executable, "-m", "keepalive_py.cli.ctl", *words.split(), block.password_file]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        line = process.stdout.readline()
+        process.terminate()
+    return line

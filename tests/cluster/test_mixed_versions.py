@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
+import sys
 from functools import partial
+from pathlib import Path
 
 import pytest
 from lab.cluster_nodes import SERVERS, cluster_block
@@ -12,7 +14,7 @@ from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 from until import until
 
-from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 from keepalive_py.cluster.registrations import SERVER
 from keepalive_py.lab.waiting import equal
 
@@ -26,6 +28,13 @@ def wait(read, expected):
 
 def weights(client):
     return [server["effective_weight"] for server in client.get("/v1/servers")["servers"]]
+
+
+def answers(client):
+    try:
+        return bool(client.get("/v1/status"))
+    except NotAnswered:
+        return False
 
 
 def operate(one, other, file, weight):
@@ -73,6 +82,70 @@ async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.mark.parametrize("release", CLUSTER_RELEASES)
+async def test_a_cluster_is_upgraded_node_by_node_and_keeps_its_orders(release, etcd, tmp_path):
+    old, new = Installation(tmp_path / "venv", release).bin, Path(sys.executable).parent
+    homes, processes = [tmp_path / name for name in ("lvs1", "lvs2")], {}
+    clients = [Client(str(home / "control")) for home in homes]
+
+    def start(home, programs):
+        if home in processes:
+            processes[home].terminate()
+            processes[home].wait()
+        words = "-nlGI -f main.conf -p p -c c --dataplane memory --control control --state-directory state"
+        processes[home] = subprocess.Popen([programs / "keepalive-py", *words.split()], cwd=home)
+        wait(partial(answers, Client(str(home / "control"))), True)
+
+    def status(name):
+        return [client.get("/v1/cluster")[name] for client in clients]
+
+    def publish(index, weight):
+        wait(lambda: list(map(len, status("nodes"))), [2, 2])
+        (homes[index] / "shared.conf").write_text(SERVERS.replace("weight 1", f"weight {weight}"))
+        number = clients[index].post("/v1/cluster/versions")["number"]
+        done = [(number, True)] * 2
+        wait(
+            lambda: [each and (each["number"], each["is_complete"]) for each in status("newest_version")],
+            done,
+        )
+
+    def check(weight):
+        wait(lambda: list(map(weights, clients)), [[0, weight]] * 2)
+        wait(lambda: [each and each["node"] for each in status("maintenance")], ["lvs2"] * 2)
+
+    def steps():
+        for home in homes:
+            home.mkdir()
+            (home / "shared.conf").write_text(SERVERS)
+            block = cluster_block(etcd, home.name, f"config_file {home}/shared.conf\nsettle_time 0\n")
+            announcer = f"bgp_announcer {{\n state_directory {home}/state\n}}\n"
+            (home / "main.conf").write_text(f"include shared.conf\n{block}{announcer}")
+            start(home, old)
+        publish(0, 2)
+        clients[0].post("/v1/overrides", action="drain", server="10.0.0.2")
+        etcd.control("snapshot", "save", str(tmp_path / "backup")).check_returncode()
+        clients[0].delete("/v1/overrides", server="10.0.0.2")
+        clients[0].post("/v1/overrides", action="drain", server="10.0.0.1")
+        clients[1].post("/v1/overrides", action="drain", node=True)
+        for index, home in enumerate(homes):
+            start(home, new)
+            check(2 + index)
+            publish(index, 3 + index)
+        etcd.stop()
+        etcd.restore(tmp_path / "backup")  # of the old release
+        etcd.start()
+        keys = partial(etcd.control, "get", "--prefix", "--keys-only", f"{PREFIX}overrides/")
+        wait(lambda: keys().stdout.split(), [f"{PREFIX}overrides/10.0.0.1"])
+        check(4)
+
+    try:
+        await asyncio.to_thread(steps)
+    finally:
+        for process in processes.values():
+            process.kill()
+            process.wait()
 
 
 @pytest.mark.parametrize("value", ['{"format_version": 2}', '{"act'])

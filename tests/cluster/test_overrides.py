@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
-from lab.cluster_nodes import Node, Nodes
+from lab.cluster_nodes import SERVERS, Node, Nodes
 from lab.etcd import Etcd
 from until import until
 
@@ -132,3 +132,22 @@ async def test_any_client_of_etcd_may_write_them(cluster: list[Node], etcd: Etcd
     etcd.control("put", "/keepalive_py/web/overrides/10.0.0.2", "rubbish")
     etcd.control("del", "/keepalive_py/web/overrides/10.0.0.1")
     await wait_tables(cluster, {A: 1, B: 1})
+
+
+async def test_a_full_etcd_still_ends_drains(nodes, etcd, capsys):
+    both = [await nodes.start(name, SERVERS + "bgp_announcer { }\n") for name in ("lvs1", "lvs2")]
+    assert await both[0].ctl("drain", "10.0.0.1") == await both[0].ctl("drain", "--node") == 0
+    await wait_tables(both, {A: 0, B: 1})
+    gateway = both[0].membership._gateway
+    (member,) = (await gateway.call("cluster/member/list", {}))["members"]
+    await gateway.call(
+        "maintenance/alarm", {"action": "ACTIVATE", "memberID": member["ID"], "alarm": "NOSPACE"}
+    )
+    assert await both[0].ctl("weight", "10.0.0.2", "5") == 1
+    assert "etcdctl alarm disarm" in capsys.readouterr().err
+    assert await both[1].ctl("undrain", "10.0.0.1") == await both[0].ctl("undrain", "--node") == 0
+    await wait_tables(both, {A: 1, B: 1})
+    await until(lambda: both[1].membership.status()["maintenance"] is None)
+    etcd.control("alarm", "disarm").check_returncode()
+    record = "/keepalive_py/web/orders/overrides/10.0.0.1"
+    await until(lambda: '"value": null' in etcd.control("get", record).stdout)

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
+from unittest import mock
 
 import pytest
 from lab.cluster_nodes import SERVERS, Node, Nodes
 from until import until
+
+from keepalive_py.cluster.switch import FileSwitch
 
 SETTLE_TIME = 0.3  # seconds
 A, B = "10.0.0.1:80", "10.0.0.2:80"
@@ -125,3 +128,65 @@ async def test_the_others_wait_while_the_first_node_is_away(
     assert [node.membership.status()["nodes"]["lvs2"]["version_running"] for node in cluster[1:]] == [0, 0]
     first = await start("lvs1")
     await until(lambda: (first.membership.status()["newest_version"] or {}).get("is_complete"))
+
+
+async def test_one_operator_does_not_overwrite_another(start, capsys):
+    first, second = await start("lvs1"), await start("lvs2")
+    await until(lambda: len(first.membership.status()["nodes"]) == 2)
+    assert await first.ctl("cluster", "config", "put", "--at-once") == 0
+    write(first, SERVERS.replace("weight 1", "weight 2"))
+    write(second, SERVERS.replace("weight 1", "weight 3"))
+    assert await first.ctl("cluster", "config", "put", "--at-once") == 0
+    assert await second.ctl("cluster", "config", "put") == 1
+    assert "has replaced an edit" in capsys.readouterr().err
+    (copy,) = (second.directory / "state/unpublished").iterdir()
+    assert "weight 3" in copy.read_text()
+    assert [problem.kind for problem in second.membership.problems()] == ["edit_replaced"]
+    write(second, copy.read_text())
+    assert await second.ctl("cluster", "config", "put", "--at-once") == 0
+    assert (await first.table(), list(second.membership.problems())) == ({A: 3, B: 3}, [])
+
+
+async def test_a_file_of_an_older_version_is_published_only_by_force(start, nodes, capsys):
+    first, second = await start("lvs1"), await start("lvs2")
+    await until(lambda: len(first.membership.status()["nodes"]) == 2)
+    assert await first.ctl("cluster", "config", "put", "--no-wait") == 0
+    await nodes.stop("lvs1")
+    write(second, SERVERS.replace("weight 1", "weight 3"))
+    assert await second.ctl("cluster", "config", "put") == 1
+    assert "the cluster has version 1" in capsys.readouterr().err
+    assert await second.ctl("cluster", "config", "put", "--force") == 0
+
+
+async def test_an_interrupted_trial_is_undone_without_etcd_and_fails_again(start, nodes, etcd):
+    node = await start("lvs1")
+    await until(lambda: node.membership.status()["nodes"])
+    assert await node.ctl("cluster", "config", "put") == 0
+    file = node.directory / "shared.conf"
+    with mock.patch.object(FileSwitch, "_find_lost_quorum", side_effect=never) as judge:
+        write(node, UNREACHABLE)
+        assert await node.ctl("cluster", "config", "put", "--no-wait") == 0
+        await until(lambda: judge.called)
+        await nodes.stop()
+    etcd.stop()
+    node = await start("lvs1")
+    await until(lambda: file.read_text() == SERVERS)
+    etcd.start()
+    await until(lambda: "quorum lost" in node.membership.status()["newest_version"]["failure"])
+    assert await node.table() == {A: 1, B: 1}
+
+
+async def never(*_):
+    await asyncio.Event().wait()
+
+
+async def test_a_node_that_returns_takes_the_last_good_version(start):
+    first = await start("lvs1")
+    await until(lambda: first.membership.status()["nodes"])
+    write(first, SERVERS.replace("weight 1", "weight 2"))
+    assert await first.ctl("cluster", "config", "put") == 0
+    write(first, "virtual_server {\n")
+    assert await first.ctl("cluster", "config", "put") == 1
+    second = await start("lvs2")
+    await until(lambda: second.membership.status()["nodes"].get("lvs2", {}).get("version_running") == 1)
+    assert await second.table() == {A: 2, B: 2}

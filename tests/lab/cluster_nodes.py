@@ -70,6 +70,7 @@ class Nodes:
         *,
         is_template: bool = False,
         dataplane: Any = None,
+        strict: bool = True,
     ) -> Node:
         """Start a node. `more` lines are added to its cluster block."""
         directory = self.directory / name
@@ -81,7 +82,7 @@ class Nodes:
         stack = self._stacks[name] = AsyncExitStack()
         text = config + cluster_block(self.etcd, name, more)
         daemon = await stack.enter_async_context(
-            run_daemon(text, options=options, directory=directory, dataplane=dataplane)
+            run_daemon(text, options=options, directory=directory, dataplane=dataplane, strict=strict)
         )
         daemon.runtime.start_task(daemon.runtime.reloader.run(), "reload")
         return Node(name, directory, daemon)

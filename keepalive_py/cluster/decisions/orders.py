@@ -40,7 +40,7 @@ class Order:
 @dataclass(frozen=True, slots=True)
 class Stored:
     """A key and its record in etcd. Other programs write only the key: `is_rewritten` says that it is newer
-    than its record. `created_at` is the time that the value names, 0: none."""
+    than its record. `created_at` is when it was written, 0: unknown."""
 
     value: str | None = None
     record: Order | None = None

@@ -152,5 +152,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
 def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
     if progress.is_former:
         return progress.running.number < wanted.number and not newest.failure
+    if not progress.running.created_at and progress.running.number > wanted.number and not newest.failure:
+        return False  # an earlier release took it, and etcd was restored before this node saw it there
     has_stopped_alone = wanted.is_complete and progress.failed.matches(wanted.identity)
     return not progress.running.matches(wanted.identity) and not has_stopped_alone

@@ -1,0 +1,223 @@
+"""Hosts for the simulation of a cluster: the real `Membership`, with disk, daemon and clock in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+import time
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
+from types import SimpleNamespace
+from typing import Any, TypeVar, cast
+from unittest import mock
+
+from keepalive_py.cluster import follower, switch
+from keepalive_py.cluster.decisions.lapses import Health
+from keepalive_py.cluster.membership import Membership, NodeParts
+from keepalive_py.cluster.saved_pools import read_registered
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.health.override import Key, Override, Overrides
+from keepalive_py.net import Endpoint
+from keepalive_py.node.drains import Drain
+from keepalive_py.system import log, switch_interval
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json
+from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
+
+T = TypeVar("T")
+
+EPOCH = 1_800_000_000.0
+FIRST_TEXT = b"good 0"
+
+
+class VirtualLoop(asyncio.BaseEventLoop):
+    """Its time jumps to the next timer. A thread does its work at once, and ends a moment later."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.now = 0.0
+        self._selector = self
+
+    def time(self) -> float:
+        return self.now
+
+    def select(self, timeout: float) -> None:
+        self.now += timeout or 1e-5  # a loop that never waits must reach the end, too
+
+    def _process_events(self, events: None) -> None:
+        pass
+
+    def _write_to_self(self) -> None:
+        pass
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:  # type: ignore[override]
+        return asyncio.sleep(0.01, func(*args))
+
+
+class MemoryState(StateDirectory):
+    def __init__(self) -> None:
+        super().__init__("/state")
+        self.files: dict[str, bytes] = {}
+
+    def load(self, file: Format, parse: Callable[[Json], T]) -> T | None:
+        return file.decode(self.files[file.name], parse) if file.name in self.files else None
+
+    def save(self, file: Format, value: Any) -> bool:
+        return self.write(file.name, file.encode(value).encode())
+
+    def write(self, name: str, content: bytes) -> bool:
+        self.files[name] = content
+        return True
+
+    def read(self, name: str) -> bytes | None:
+        return self.files.get(name)
+
+    def names(self, directory: str = "") -> list[str]:
+        return sorted(name.partition("/")[2] for name in self.files if name.startswith(f"{directory}/"))
+
+    def remove(self, name: str) -> None:
+        self.files.pop(name, None)
+
+
+class World:
+    """What the hosts share. `files` are their shared files by path, `dead` the addresses of dead servers."""
+
+    def __init__(self, seed: int) -> None:
+        self.chance = random.Random(seed)
+        self.etcd = EtcdModel()
+        self.files: dict[str, bytes] = {}
+        self.dead: set[str] = set()
+        self.violations: list[str] = []
+        self.trace: list[str] = []
+        self.loop = VirtualLoop()
+        self.on_override: Callable[[Host, str, Override | None], None] = lambda *_: None
+        self.on_pool: Callable[[Host], None] = lambda _: None
+
+    def _unix_time(self) -> float:
+        return EPOCH + self.loop.now
+
+    def note(self, text: str, **_: object) -> None:
+        self.trace.append(f"{self.loop.now:7.2f} {text}")
+
+    def check(self, is_right: object, text: str) -> None:
+        if not is_right:
+            self.note(f"VIOLATION {text}")
+            self.violations.append(text)
+
+    def run(self, main: Coroutine[Any, Any, None]) -> None:
+        random.seed(self.chance.random())
+        with self._patched(), asyncio.Runner(loop_factory=lambda: self.loop) as runner:
+            self.loop.set_exception_handler(lambda _, context: self.check(False, f"error: {context}"))
+            runner.run(main)
+
+    @contextlib.contextmanager
+    def _patched(self) -> Iterator[None]:
+        logger = SimpleNamespace(error=self.note)
+        with (
+            mock.patch.object(time, "time", self._unix_time),
+            mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
+            mock.patch.object(switch_interval, "SLICE_TIME", math.inf),
+            mock.patch.multiple(
+                switch, content_of=self.files.__getitem__, replace_content=self.files.__setitem__, vs_name=str
+            ),
+            mock.patch.multiple(
+                log, info=self.note, warning=self.note, warn_ratelimited=self.note, logger=logger,
+                internal_error=lambda where, error: self.check(False, f"error in {where}: {error!r}"),
+            ),
+        ):  # fmt: skip
+            yield
+
+
+class Host:
+    """A node. Its file says how it behaves: `invalid` is refused, `bad` loses the quorum, `only NAME` does so
+    on that node. It is the table of overrides and the configuration of its `Membership`, too."""
+
+    def __init__(self, name: str, world: World) -> None:
+        self.name = name
+        self.path = f"/{name}/shared.conf"
+        self.link = Link(world.chance)
+        self.state = MemoryState()
+        self.overrides = Overrides()
+        self.drain: Drain | None = None
+        self.running = world.files[self.path] = FIRST_TEXT
+        self.pool: set[str] = set()
+        self.membership: Membership | None = None
+        self.tasks: list[asyncio.Task[None]] = []
+        self._world = world
+        self._is_refused = False
+
+    def start(self) -> None:
+        block = Cluster(name="web", node=self.name, endpoints=URLS, config_file=self.path, settle_time=0.5)
+        this, files = cast(Any, self), switch.FileSwitch(self._services, cast(Any, self), self._no_checks)
+        parts = NodeParts(
+            this, this, files, self.state, this, print_nothing, self._health, lambda: self.drain
+        )
+        self.membership = Membership(block, parts, ModelGateway(block, self._world.etcd, self.link))
+        self.running = self._world.files[self.path]
+        self.update_pools()
+        self.tasks = [asyncio.create_task(self._start(self.membership))]
+
+    async def _start(self, membership: Membership) -> None:
+        await membership.start(2.0)
+        membership.on_configured()
+
+    @property
+    def is_ready(self) -> bool:
+        return self.membership is not None and self.tasks[0].done()
+
+    def crash(self) -> None:
+        if self.membership is not None:
+            for task in (*self.tasks, *self.membership._tasks):
+                task.cancel()
+            self.membership = None
+
+    def fails_with(self, text: bytes) -> bool:
+        return text.startswith((b"bad", b"invalid", f"only {self.name}".encode()))
+
+    # ------------------------------------------------------------ the daemon
+
+    async def describe(self) -> Json:
+        return {"version": "simulated"}
+
+    async def put(self, *overrides: Override) -> bool:
+        for override in overrides:
+            self.overrides.put(override)
+            self._world.on_override(self, override.server, override)
+        return True
+
+    async def delete(self, keys: Iterable[Key], by: str) -> list[Override]:
+        deleted = [self.overrides.by_key.pop(key) for key in keys]
+        for override in deleted:
+            self._world.on_override(self, override.server, None)
+        return deleted
+
+    def status(self) -> Json:
+        refused = {"why": "invalid"} if self._is_refused else None
+        return {"generation": None, "reloading": False, "refused": refused, "pending_confirmation": None}
+
+    async def apply(self, *, confirm: bool) -> Json:
+        await asyncio.sleep(0.2)
+        text = self._world.files[self.path]
+        self._is_refused = text.startswith(b"invalid") and text != self.running
+        if not self._is_refused:
+            self.running = text
+        return self.status()
+
+    def update_pools(self) -> None:
+        self.pool = {server["address"] for server in read_registered(self.state)["shop"]}
+        self._world.on_pool(self)
+
+    def _services(self) -> list[Any]:
+        return [SimpleNamespace(vs="shop", quorum_up=not self.fails_with(self.running))]
+
+    async def _no_checks(self) -> list[Any]:
+        return []
+
+    def _health(self, servers: Collection[Endpoint]) -> dict[Endpoint, Health]:
+        dead = self._world.dead
+        return {each: Health.FAILING if str(each.address) in dead else Health.PASSING for each in servers}
+
+
+def print_nothing(_: object) -> None:
+    pass

@@ -1,0 +1,53 @@
+"""Some histories of the simulation, and that it notices when a safeguard is missing."""
+
+import pytest
+from lab.cluster_simulation import simulate
+
+from keepalive_py.cluster import ledger, maintenance, registrations
+from keepalive_py.cluster.decisions import lapses, orders, turns
+
+
+def test_no_history_has_a_violation():
+    assert {seed: violations for seed in range(60) if (violations := simulate(seed).violations)} == {}
+
+
+def test_a_seed_repeats_its_history():
+    assert simulate(3).trace == simulate(3).trace
+
+
+def remove_all_lapsed(patch):
+    def settle(before, health, size, limit, now):
+        return lapses.settle(before, health, size, lapses.Limit(100, 0), now)
+
+    patch.setattr(registrations, "settle", settle)
+
+
+def identify_versions_by_the_counter_of_etcd(patch):
+    parse, following = ledger.Ledger._parse, turns.following
+    patch.setattr(
+        ledger.Ledger, "_parse", lambda *a: [each for each in parse(*a) if each[0] != "configuration"]
+    )
+    patch.setattr(turns, "following", lambda newest, _, draft: following(newest, [], draft))
+    patch.setattr(turns.Identity, "matches", lambda self, other: self.number >= other.number)
+
+
+def believe_a_restored_etcd(patch):
+    patch.setattr(ledger, "decide", lambda _, *rest: orders.decide(None, *rest))
+
+
+def ignore_the_holder(patch):
+    patch.setattr(maintenance, "may_acquire", lambda *_: True)
+
+
+@pytest.mark.parametrize(
+    ("undo", "invariant"),
+    [
+        (remove_all_lapsed, "pool:"),
+        (identify_versions_by_the_counter_of_etcd, "version:"),
+        (believe_a_restored_etcd, "order:"),
+        (ignore_the_holder, "maintenance:"),
+    ],
+)
+def test_a_missing_safeguard_is_found(undo, invariant, monkeypatch):
+    undo(monkeypatch)
+    assert any(text.startswith(invariant) for seed in range(200) for text in simulate(seed).violations)
