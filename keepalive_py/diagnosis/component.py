@@ -18,7 +18,7 @@ from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import Conditions
 from keepalive_py.diagnosis.config_checks import repaired_settings
-from keepalive_py.diagnosis.half_open import MIN_STUCK, HalfOpenTracker, read_sample
+from keepalive_py.diagnosis.half_open import MIN_STUCK, HalfOpenTracker, read_sample, traffic_stamp
 from keepalive_py.diagnosis.host import Host, is_forwarding_off
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.report import problems_of
@@ -77,6 +77,7 @@ class Diagnosis(Component):
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._tracker = HalfOpenTracker()
+        self._stamp = ""  # of the traffic at the last sample
 
     async def configure(self, config: Config) -> None:
         """Know the obstacles before the announcer and VRRP take addresses."""
@@ -222,7 +223,7 @@ class Diagnosis(Component):
         return cost
 
     async def _watch_connections(self) -> float:
-        _, cost = await self._in_thread(lambda: self._tracker.update(read_sample(self._dataplane.name)))
+        _, cost = await self._in_thread(self._sample_connections)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:
             stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
@@ -233,6 +234,12 @@ class Diagnosis(Component):
         )
         self._set_problems("connections", merged(problems))
         return cost
+
+    def _sample_connections(self) -> None:
+        stamp = traffic_stamp(self._dataplane.name)
+        if not stamp or stamp != self._stamp or self._tracker.has_half_open:
+            self._tracker.update(read_sample(self._dataplane.name))
+        self._stamp = stamp
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:
         mirror, server = self._writer.mirror, ip_address(session.server)

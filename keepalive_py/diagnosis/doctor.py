@@ -172,6 +172,8 @@ class Doctor:
             prober = Prober()
         except OSError as error:
             self._result.gaps.append(f"cannot send probes: {error.strerror}; run this as root")
+            for _, report in examined:
+                report.findings.append(untested(Step.SERVER, "no probe could be sent"))
             return
         with contextlib.closing(prober):
             self._probe(checks, prober, paths)

@@ -43,6 +43,13 @@ def read_sample(dataplane: str) -> list[Session]:
     return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
 
 
+def traffic_stamp(dataplane: str) -> str:
+    """Return a text that changes with each packet through IPVS, or "". It costs less than a sample."""
+    with contextlib.suppress(FileNotFoundError):
+        return (thread_net() / "ip_vs_stats_percpu").read_text() if dataplane == "ipvs" else ""
+    return ""
+
+
 def target_of(session: Session) -> Target:
     return session.virtual, session.virtual_port, session.server, session.server_port
 
@@ -58,6 +65,10 @@ class HalfOpenTracker:
         self.completed = Counter[Target]()
         self._was_half_open: dict[Connection, bool] = {}
         self._excused: set[Connection] = set()
+
+    @property
+    def has_half_open(self) -> bool:
+        return any(self._was_half_open.values())
 
     def update(self, sample: Iterable[Session], *, is_baseline: bool = False) -> None:
         """`is_baseline`: the age of the completed connections in this sample is unknown."""

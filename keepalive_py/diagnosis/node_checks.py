@@ -173,7 +173,7 @@ class NodeChecks:
         request = Packet(
             family=key.family, protocol=key.protocol, tcp_flags=SYN, target=service.address,
             target_port=key.endpoint.port if key.endpoint else 0,
-            state=None if ruleset.may_skip_tracking else NEW,
+            state=None if ruleset.may_skip_tracking or service.vs.syn_proxy else NEW,
         )  # fmt: skip
         for hook in (Hook.PREROUTING, Hook.INPUT) if self.has_ipvs else (Hook.PREROUTING,):
             before = IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY

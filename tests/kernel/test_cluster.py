@@ -127,9 +127,9 @@ def test_scenario(
 def test_the_doctor_and_the_status_find_nothing(cluster: Cluster) -> None:
     cluster.wait_healthy()
     daemon = cluster.daemons[1]
+    assert daemon.status()["problems"] == []
     result = doctor(daemon.namespace, "--control", str(daemon.control))
     assert result["state"] == "ok", result["summary"]
-    assert daemon.status()["problems"] == []
 
 
 def test_a_node_without_forwarding_hands_its_traffic_over(cluster: Cluster) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from lab import table
 from lab.needs import lacking, without_nat_by_nftables
+from lab.site import doctor
 
 from keepalive_py.client_address.ebpf.reader import loaded_program
 from keepalive_py.lab.waiting import equal
@@ -38,6 +39,9 @@ def test_the_example_works(capsys: pytest.CaptureFixture[str]) -> None:
         demo["show"](example)  # fails if nginx logs another address than the client's
         log = capsys.readouterr().out.split("access logs")[1]
         assert (log.count(" 172.16.0.7 "), log.count(" 2001:db8:c::7 ")) == (3, 3)
+
+        result = doctor(example.node, "--control", str(example.daemon.control))
+        assert (result["state"], example.daemon.status()["problems"]) == ("ok", []), result["summary"]
 
         with example.client.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.settimeout(20)

@@ -34,7 +34,6 @@ Row = dict[str, Any]
 
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
 COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
-DAEMON_TIMEOUT: Final = 10.0  # s
 MAX_TIMEOUT: Final = 60.0
 MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
 
@@ -127,7 +126,9 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     """Return the result, and the problems of the daemon that it does not have."""
     from keepalive_py.diagnosis.doctor import DaemonView, Doctor
 
-    status, daemon = daemon_status(args.control), None
+    (status, silence), daemon = daemon_status(args.control), None
+    if silence and not args.file:  # its configuration is not known
+        raise KeepaliveError(f"{silence}; name its configuration with -f")
     if status is not None:
         toa = status["client_addresses"]
         known = [Problem.from_json(row) for row in status["problems"]]
@@ -146,6 +147,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
         next((place for place in places if place is not None), None),
         lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout).examine(chosen, only),
     )
+    examination.gaps += [silence] if silence else []
     found = {problem.kind for report in examination.reports for problem in report.problems()}
     found |= {"half_open"} if found else set()  # a symptom of what was found
     names = [report.service for report in examination.reports]
@@ -159,12 +161,13 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     ]
 
 
-def daemon_status(path: str) -> Row | None:
+def daemon_status(path: str) -> tuple[Row | None, str]:
+    """Return the status, or None. The text says why a daemon that is there gave none."""
     try:
-        status: Row = Client(path, DAEMON_TIMEOUT).get("/v1/status")
-    except (NotAnswered, RequestRejected):
-        return None
-    return status
+        return Client(path).get("/v1/status"), ""
+    except (NotAnswered, RequestRejected) as error:
+        is_absent = isinstance(error.__context__, FileNotFoundError | ConnectionRefusedError)
+        return None, "" if is_absent else f"cannot ask the daemon: {error}"
 
 
 def source_of(args: argparse.Namespace, status: Row | None) -> Options:
