@@ -179,7 +179,7 @@ def create_components(
     cluster_drains = ClusterDrains(balancer)
     description.completed_drains, cluster_drains.on_change = cluster_drains.completed, node.on_change
     bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
-    node.on_obstacles = bound.wake
+    node.holders.append(bound)
     return [
         node,
         settings,

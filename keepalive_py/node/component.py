@@ -30,7 +30,6 @@ class Node(Component):
         self.obstacles: Mapping[Address, str] = {}
         self.holders: list[AddressHolder] = []
         self.on_change: Callable[[], None] = lambda: None
-        self.on_obstacles: Callable[[], None] = lambda: None  # for what follows them without being a holder
 
     async def prepare(self, config: Config) -> None:
         blocks = config.extensions.get("bgp_announcer", ())
@@ -69,7 +68,6 @@ class Node(Component):
         if obstacles != self.obstacles:
             self.obstacles = obstacles
             self._wake_holders()
-            self.on_obstacles()
 
     def reason_to_yield(self, addresses: Collection[Address]) -> str:
         """Return why addresses that move together should be on another node, or ""."""

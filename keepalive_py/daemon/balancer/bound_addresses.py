@@ -1,6 +1,6 @@
 """`vip_bind_dev`: a virtual address is on that interface while one of its virtual servers has its quorum.
 
-It is not there while this node cannot forward it.
+It is not there while it is drained, or this node cannot forward it.
 
 A routing daemon announces it from there. As in the forks of keepalived that have the keyword, an address that
 another program added is removed too: after a takeover it is the one of that keepalived.
@@ -9,6 +9,7 @@ another program added is removed too: after a takeover it is the one of that kee
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import ClassVar, Final
 
@@ -22,6 +23,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.kernel.codecs.rtnetlink import Mark
 from keepalive_py.kernel.links import InterfaceAddress, Listener, Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
@@ -46,7 +48,8 @@ class _Placement(AddressPlacement[str]):
 
 
 class BoundAddresses(Component):
-    """The component. `dataplane` is the name of the dataplane, `directory` the state directory, or ""."""
+    """The component, an AddressHolder. `dataplane` is the name of the dataplane, `directory` the state
+    directory, or ""."""
 
     name: ClassVar[str] = "vip_bind_dev"
 
@@ -55,6 +58,7 @@ class BoundAddresses(Component):
     ) -> None:
         self._services = services
         self._node = node
+        self._placed: set[Address] = set()
         self._dataplane = dataplane
         self._ownership = Ownership(directory, FILE)
         self._bound: list[ServiceState] = []
@@ -82,8 +86,20 @@ class BoundAddresses(Component):
         if self._bound and any(isinstance(event, QuorumGained | QuorumLost) for event in events):
             self._changed.set()
 
+    @property
+    def is_active(self) -> bool:
+        return bool(self._bound) and self._placement is not None
+
+    def addresses(self) -> Iterator[HeldAddress]:
+        services, now = self._bound if self.is_active else (), time.time()
+        for address in dict.fromkeys(address for service in services for address, _ in _places(service)):
+            if address in self._placed:
+                yield HeldAddress(address, AddressState.SERVING)
+            else:
+                is_drained = any(self._node.drains.of(name, now) for name in (None, address))
+                yield HeldAddress(address, AddressState.DRAINED if is_drained else AddressState.UNFIT)
+
     def wake(self) -> None:
-        """Follow the obstacles of the node, which have changed."""
         self._changed.set()
 
     def problems(self) -> list[Problem]:
@@ -120,14 +136,14 @@ class BoundAddresses(Component):
 
     def _wanted(self) -> dict[Address, str]:
         places = (place for service in self._bound if service.quorum_up for place in _places(service))
-        return {address: device for address, device in places if address not in self._node.obstacles}
+        return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
 
     async def _place(self, wanted: Mapping[Address, str]) -> None:
         placement = self._placement
         assert placement is not None
         configured = frozenset(place for service in self._bound for place in _places(service))
 
-        def place() -> list[str]:
+        def place() -> tuple[list[str], set[Address]]:
             placement.configured = configured
             names = {name for _, name in configured} | self._ownership.interfaces()
             placement.interfaces = {name: name for name in names}
@@ -139,16 +155,18 @@ class BoundAddresses(Component):
                     name = after.get(address)
                     change = f"added to {name}" if name else f"removed from {before.get(address)}"
                     moves.append(f"VIP {address} {change}")
-            return outcome.refused
+            return outcome.refused, set(after)
 
         moves: list[str] = []
         try:
-            refusals = await placement.kernel.run(place)
+            refusals, self._placed = await placement.kernel.run(place)
         except (KeepaliveError, OSError) as error:
             refusals = [str(error)]
             asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._changed.set)
         for text in moves:
             log.info(text)
+        if moves:
+            self._node.on_change()
         what, remedy = (
             "cannot change the addresses of `vip_bind_dev`",
             "correct the name, or create the interface",
