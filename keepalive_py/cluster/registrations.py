@@ -44,6 +44,7 @@ GATHER_TIME: Final = 0.3  # seconds in which several changes are applied togethe
 MISSING_TIME: Final = 30.0  # seconds
 REPLAY_TIME: Final = 3.0  # seconds to read the changes that this node has missed
 REVIEW_INTERVAL: Final = 2.0  # seconds between two looks at the checks of kept servers
+REVIEW_RATE: Final = 2000  # servers for each second of a longer interval: a look visits all of them
 DEREGISTERED: Final = "deregistered"  # the field
 MAX_NAMED: Final = 5  # servers in a message
 
@@ -207,8 +208,9 @@ class Registrations:
                 self._settle()
                 await self._save()
             is_keeping = any(lapses.kept for lapses in self.lapses.values())
+            interval = max(REVIEW_INTERVAL, len(self.servers) / REVIEW_RATE)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REVIEW_INTERVAL if is_keeping else None):
+                async with asyncio.timeout(interval if is_keeping else None):
                     await self._wake.wait()
                 await asyncio.sleep(GATHER_TIME)
             self._wake.clear()

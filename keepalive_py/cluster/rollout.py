@@ -130,6 +130,7 @@ class Rollout:
             return
         if not self._is_history_checked:
             await self._check_history(newest)
+        await self._trials.drop_unless(turns.target(newest))
         await self._note_completion(newest)
         if good := turns.unnamed_good(newest, self.local.running):
             await self._go_back(newest, good)

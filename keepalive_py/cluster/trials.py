@@ -40,6 +40,12 @@ class Trials:
             log.warning(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
             await self._undo(trial)
 
+    async def drop_unless(self, wanted: Version | None) -> None:
+        """Forget an interrupted trial of a version that the cluster does not want any more."""
+        trial = self._local.trial
+        if trial is not None and (wanted is None or not trial.version.identity.matches(wanted.identity)):
+            await self._end(trial)
+
     async def run(self, version: Version, content: bytes) -> None:
         local, switch, interrupted = self._local, self._switch, self._local.trial
         log.info(f"Cluster: applying version {version.number} of {self._path}")

@@ -63,6 +63,9 @@ async def test_an_empty_pool_a_bad_server_and_an_edit_do_not_concern_other_pools
     await until(lambda: problems(node) == [])
     assert await node.ctl("reload") == 0
     assert pools(node) == [[1, 2], [], [99]]
+    await nodes.stop()
+    node = await start(nodes, form, "shop", "test")
+    assert [service.quorum_up for service in node.daemon.runtime.balancer.services] == [True, False]
 
 
 async def test_servers_beyond_the_limit_stay_until_they_deregister(nodes, etcd, port, monkeypatch):

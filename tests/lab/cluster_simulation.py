@@ -20,6 +20,7 @@ import json
 import sys
 import time
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
@@ -364,6 +365,7 @@ class History:
         check(final and not final.startswith(("bad", "invalid")), f"version: the last good one is {final!r}")
         for host in self.hosts:
             check(not host.fails_with(host.running), f"version: {host.name} runs {host.running!r}")
+            check(host.membership and not host.membership._rollout.local.trial, "version: a trial is left")
             is_right = host.running == final.encode() == self.world.files[host.path]
             check(
                 is_right or host.fails_with(final.encode()),
@@ -388,6 +390,10 @@ def simulate(seed: int) -> World:
     return history.world
 
 
+def violations_of(seed: int) -> list[str]:
+    return simulate(seed).violations
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--histories", type=int, default=1000)
@@ -399,10 +405,12 @@ def main() -> int:
         print("\n".join(world.trace))
         return bool(world.violations)
     failed = 0
-    for seed in range(args.first, args.first + args.histories):
-        if violations := simulate(seed).violations:
-            failed += 1
-            print(f"seed {seed}: {violations[0]}", flush=True)
+    seeds = range(args.first, args.first + args.histories)
+    with ProcessPoolExecutor() as pool:
+        for seed, violations in zip(seeds, pool.map(violations_of, seeds, chunksize=20), strict=True):
+            if violations:
+                failed += 1
+                print(f"seed {seed}: {violations[0]}", flush=True)
     print(f"{args.histories} histories, {failed} with a violation")
     return bool(failed)
 

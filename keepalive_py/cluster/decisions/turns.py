@@ -20,6 +20,7 @@ __all__ = [
     "Version",
     "following",
     "is_based_on",
+    "must_go_back",
     "next_step",
     "target",
     "unnamed_good",
@@ -127,17 +128,22 @@ def is_based_on(newest: Version | None, base: Version | None) -> bool:
     return base.identity.matches(wanted.identity) or (bool(base.digest) and base.digest == wanted.digest)
 
 
+def must_go_back(newest: Version) -> bool:
+    """Return whether the version has failed after other nodes took it."""
+    is_taken = newest.at_once or newest.failure.partition(": ")[0] != newest.node
+    return bool(newest.failure and newest.previous) and not newest.is_complete and is_taken
+
+
 def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step:
     """`nodes` are those that are present and share the file."""
     wanted = target(newest)
     if node not in nodes or wanted is None:
         return Step.WAIT
-    if newest.failure and not newest.is_complete and newest.previous:
+    if must_go_back(newest):
         failed_on = newest.failure.partition(": ")[0]
-        if newest.at_once or failed_on != newest.node:
-            others = (name for name in nodes if not nodes[name].is_former)
-            publisher = failed_on if failed_on in nodes else min(others, default=node)
-            return Step.GO_BACK if node == publisher else Step.WAIT
+        others = (name for name in nodes if not nodes[name].is_former)
+        publisher = failed_on if failed_on in nodes else min(others, default=node)
+        return Step.GO_BACK if node == publisher else Step.WAIT
     if nodes[node].failed.matches(wanted.identity):
         return Step.WAIT if wanted.is_complete else Step.REPORT
     order = sorted(nodes, key=lambda name: (name != wanted.node, name))

@@ -14,6 +14,7 @@ from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.config.versions import timestamp
 from keepalive_py.cli.output import write_document
+from keepalive_py.cluster.decisions.turns import Version, must_go_back
 from keepalive_py.config.redact import redact
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
@@ -80,12 +81,13 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
         for name in sorted(taken - printed) if not quiet else ():
             print(f"{name} runs it", flush=True)
         printed |= taken
-        if newest["failure"]:
+        is_followed = is_going_back(newest) and time.monotonic() <= deadline
+        if newest["failure"] and not is_followed:
             return fail(f"stopped, the other nodes stay as they are: {newest['failure']}")
         if newest["is_complete"] and taken and taken == nodes.keys():
             return 0
         error = status.get("error", "this node has left the cluster")
-        if not error and not newest["is_complete"]:
+        if not error and not newest["is_complete"] and not newest["failure"]:
             deadline = time.monotonic() + MAX_UNKNOWN_TIME
         elif time.monotonic() > deadline and error:
             return fail(f"it is unknown which nodes run version {version['number']}: {error}")
@@ -94,6 +96,12 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
                 f"version {version['number']} does not run on {', '.join(sorted(nodes.keys() - taken))}"
             )
         time.sleep(POLL_INTERVAL)
+
+
+def is_going_back(version: Json) -> bool:
+    """Return whether a node is about to publish the previous version again."""
+    names = ("number", "node", "at_once", "failure", "previous", "is_complete")
+    return must_go_back(Version(**{name: version[name] for name in names}))
 
 
 def identity_of(version: Json) -> tuple[int, float]:
