@@ -205,7 +205,7 @@ class Observation:
         if self.etcd:
             self.wait(lambda: self.ask("GET /v1/vrrp")["instances"][0]["state"] == "MASTER")
             self.etcd.control("put", "/keepalive_py/web/servers/pool/10.2.0.60:80", '{"weight": 4}')
-            self.wait(lambda: "Reload complete" in self.log.read_text())
+            self.wait(lambda: "real servers are registered" in self.log.read_text())
             self.command("cluster config put --reason first --json")
             self.wait((self.state / "cluster_version.json").exists)
             self.as_master = {path.name: path.read_bytes() for path in self.state.glob("vrrp*.json")}
