@@ -184,7 +184,6 @@ def hex_patterns() -> st.SearchStrategy[tuple[bytes, bytes]]:
 NOT_HERE = {"net_namespace", "include_check"}
 SPELT: dict[str, st.SearchStrategy[str]] = {
     "persistence_granularity": st.sampled_from(["255.255.255.0", "64", "24", "0.0.0.0"]),
-    "json_version": st.sampled_from(["1", "2"]),
     "name": st.sampled_from(["example.org", ".", "b"]),
     "track_file": st.sampled_from(["tf", "other"]),
     "notification_email_from": st.sampled_from(["a@b", '"A B <a@b>"']),

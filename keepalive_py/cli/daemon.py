@@ -15,14 +15,17 @@ from collections.abc import Sequence
 from keepalive_py.cli import options as command_line
 from keepalive_py.cli.options import CommandLine, UsageError
 from keepalive_py.cli.output import safe_output
-from keepalive_py.cli.version import NAME, running_on
+from keepalive_py.cli.version import version_text
 
 EXIT_OK, EXIT_FATAL, EXIT_SOFTWARE, EXIT_MEMORY = 0, 1, 70, 204
 
 
 def main(words: Sequence[str] | None = None) -> int:
+    if words is None:
+        is_genhash = os.path.basename(sys.argv[0]) == "genhash"
+        words = ["--genhash", *sys.argv[1:]] if is_genhash else sys.argv[1:]
     with safe_output():
-        return status_of(sys.argv[1:] if words is None else words)
+        return status_of(words)
 
 
 def status_of(words: Sequence[str]) -> int:
@@ -63,7 +66,7 @@ def act(line: CommandLine, words: Sequence[str]) -> int:
         print(command_line.usage())
         return EXIT_OK
     if line.action == "version":
-        print(f"{NAME}\n{running_on()}", file=sys.stderr)
+        print(version_text(), file=sys.stderr)
         return EXIT_OK
     if line.action == "signum":
         return print_signum(line.rest[0])
@@ -93,6 +96,8 @@ def is_upgrade_check(words: Sequence[str]) -> bool:
     command line with `--config-test` at the end; the first two give no other sign."""
     if words[-1] != "--config-test":
         return False
+    if "KEEPALIVE_PY_HANDOVER" in os.environ:
+        return True
     try:
         with open(f"/proc/{os.getppid()}/cmdline", "rb") as file:
             return os.fsdecode(file.read()).split("\0")[1:-1] == sys.orig_argv[1:-1]

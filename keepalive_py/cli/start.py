@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.version import NAME, running_on
+from keepalive_py.cli.version import running_on, title
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
@@ -17,9 +17,10 @@ from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.daemon.runtime import DaemonRuntime
-from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, find_managers
+from keepalive_py.dataplane.claims import claim_of
+from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, find_conflicts, find_listener
 from keepalive_py.kernel import namespaces
-from keepalive_py.system import log, log_setup, process, upgrade
+from keepalive_py.system import identity, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
@@ -59,9 +60,12 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
 
 
 def read_and_run(options: Options, words: Sequence[str]) -> int:
-    log.info(f"Starting {NAME}")
+    log.info(f"Starting {title()}")
     log.info(running_on())
-    log.info("Command line: " + " ".join(f"'{word}'" for word in ("keepalive-py", *words)))
+    log.info(
+        "Command line: "
+        + " ".join(f"'{word}'" for word in identity.command_line() or ("keepalive-py", *words))
+    )
     log.info(f"Configuration file {options.template or options.config_file}")
     options = with_absolute_paths(options)
     with gc_frozen_after():
@@ -123,12 +127,14 @@ def enter_namespace(options: Options, ready: LoadedConfig) -> int:
 def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
     """Hold the pid files while the daemon runs. Both contain the pid of this process."""
     managers = other_managers(options, ready)
-    refuse_second_manager([manager for manager in managers if manager.name != OURS])
+    refuse_second_manager(managers, but=OURS)
     held: list[PidFile] = []
     try:
-        for path in dict.fromkeys((files.pid, files.checkers_pid)):
+        has_checkers = ready.config is not None and ready.config.virtual_servers
+        for path in dict.fromkeys((files.pid, files.checkers_pid) if has_checkers else (files.pid,)):
             held.append(PidFile(path))  # for the same pid file, keepalived's answer is "already running"
         refuse_second_manager(managers)
+        files = with_free_control_socket(options, files)
         if upgrade.taken_over():
             if not options.foreground:
                 os.chdir("/")
@@ -161,19 +167,35 @@ def write_pid(files: Sequence[PidFile], pid: int) -> None:
             log.warning(f"Cannot write {pid_file.path}: {error.strerror}; running without it")
 
 
-def other_managers(options: Options, ready: LoadedConfig) -> list[Manager]:
-    """Return the programs beside which this daemon must not run."""
+def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
+    """Return the programs beside which this daemon must not run, each with the reason."""
     balances = (
         options.role == "balancer"
         and options.serve_checkers
         and options.dataplane in ("auto", "ipvs", "nftables")
     )
-    return find_managers(ready.settings.net_namespace_ipvs) if balances else []
+    if not balances or ready.config is None:
+        return {}
+    claim = claim_of(ready.config, in_ipvs=options.dataplane != "nftables")
+    return find_conflicts(claim, ready.settings.net_namespace_ipvs)
 
 
-def refuse_second_manager(managers: Sequence[Manager]) -> None:
-    if managers:
-        raise TableManaged(managers)
+def refuse_second_manager(managers: Mapping[Manager, str], *, but: str = "") -> None:
+    if conflicts := {manager: why for manager, why in managers.items() if manager.name != but}:
+        raise TableManaged(conflicts)
+
+
+def with_free_control_socket(options: Options, files: Paths) -> Paths:
+    """One of several daemons on a host has its socket beside its pid file, if another has the usual one."""
+    if (
+        options.control is None
+        and options.pid_file
+        and files.control
+        and find_listener(files.control) is not None
+    ):
+        log.info(f"Another daemon has {files.control}: using {files.pid}.sock")
+        return dataclasses.replace(files, control=os.path.abspath(f"{files.pid}.sock"))
+    return files
 
 
 def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
@@ -192,7 +214,7 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
     except Exception as error:  # a daemon in the background has no stderr
         log.internal_error("the daemon", error)
         return EXIT_SOFTWARE
-    log.info(f"Stopped {NAME}")
+    log.info(f"Stopped {title()}")
     return status
 
 

@@ -49,7 +49,7 @@ def rehearse(options: Options) -> None:
         raise KeepaliveError(why)
     if name := options.namespace or ready.settings.net_namespace:
         namespaces.enter(name)
-    start.refuse_second_manager([each for each in start.other_managers(options, ready) if each.name != OURS])
+    start.refuse_second_manager(start.other_managers(options, ready), but=OURS)
     asyncio.run(open_dataplane(options, ready.config))
     for module in LATE_IMPORTS:
         importlib.import_module(module)

@@ -6,10 +6,27 @@ import os
 import sys
 
 from keepalive_py import __version__
+from keepalive_py.system import identity
 
-__all__ = ["NAME", "running_on"]
+__all__ = ["NAME", "running_on", "title", "version_text"]
 
 NAME = f"Keepalive_py v{__version__}"
+COMPATIBLE = "Keepalived v2.2.7 (01/16,2022)"  # the release that the tests compare with
+FEATURES = "NFTABLES LVS REGEX VRRP VRRP_AUTH VRRP_VMAC JSON BFD INIT=systemd SYSTEMD_NOTIFY"
+
+
+def title() -> str:
+    return f"{COMPATIBLE}, {NAME}" if identity.command_line() else NAME
+
+
+def version_text() -> str:
+    """As keepalived, the first line has no other version: programs search it for the last one."""
+    if not identity.command_line():
+        return f"{NAME}\n{running_on()}"
+    options = "configure options: --enable-json --enable-bfd --enable-regex"
+    return "\n\n".join(
+        (COMPATIBLE, f"This is {NAME}\n{running_on()}", options, f"Config options:  {FEATURES}")
+    )
 
 
 def running_on() -> str:

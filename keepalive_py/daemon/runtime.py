@@ -60,7 +60,7 @@ from keepalive_py.system.orphans import reap_orphans
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import cancel_and_wait
-from keepalive_py.vrrp.component import VrrpComponent, VrrpOptions
+from keepalive_py.vrrp.component import VrrpOptions
 
 __all__ = ["DaemonRuntime"]
 
@@ -114,6 +114,8 @@ class DaemonRuntime:
         self.start_task(self.upgrades.serve(self.reloader, wait_turn, self.components), "upgrade")
         self.start_task(self.notify_watchdog(), "watchdog")
         self.start_task(reap_orphans(), "orphans")
+        if self.options.dump_config:
+            self.dump(DumpFiles.log_vrrp)
         log.info("Startup complete")
         await self.stopping.wait()
         await self.stop()
@@ -128,8 +130,9 @@ class DaemonRuntime:
         """Open the dataplane and create the parts of the daemon. Raises KeepaliveError, OSError."""
         log.logger.debug("Initializing ipvs")
         dataplane, engine = await self.open_dataplane(), self.create_engine()
-        if dataplane.name == "ipvs" or (dataplane.name == "nftables" and self.running.config.virtual_servers):
-            self.claim = TableClaim(self.running.config.global_defs.net_namespace_ipvs)
+        if dataplane.name in ("ipvs", "nftables") and self.options.serve_checkers:
+            self.claim = TableClaim(self.running.config.global_defs.net_namespace_ipvs, dataplane.name)
+            await self.claim.start(self.running.config)
         engine.attach(asyncio.get_running_loop())
         components = self.components = Components()
         balancer = self.balancer = LoadBalancer(
@@ -147,12 +150,14 @@ class DaemonRuntime:
             self.options, self.running, balancer, components, self.history, watch, self.load_config,
             self.credentials, self.systemd, self.reload_requested, self.paths.reload_flag,
         )  # fmt: skip
+        self.reloader.claim = self.claim
         notifier = Notifier(self.create_launcher(engine), account, log.warning, time.time)
         vrrp_options = VrrpOptions(
             self.state,
             self.paths.vrrp_pid,
             lambda: self.upgrades.is_accepted or self.options.keep_vips,
             lambda: self.upgrades.is_accepted,
+            self.options.log_detail > 0,
         )
         requests = ConfigRequests(self.reloader)
         backend = self.backend = ControlBackend(balancer, components, requests, self.started_at)
@@ -178,7 +183,7 @@ class DaemonRuntime:
         return await choose(
             self.options.dataplane,
             namespace=config.global_defs.net_namespace_ipvs,
-            warn=log.warning,
+            warn=log.warning if config.virtual_servers else log.logger.debug,
             agent=agent_of(config),
             marks=FwmarkSettings.of(config.global_defs),
         )
@@ -218,19 +223,13 @@ class DaemonRuntime:
             signal.SIGUSR1: lambda: self.dump(DumpFiles.data),
             signal.SIGUSR2: lambda: self.dump(DumpFiles.statistics),
             SIGNAL_JSON: lambda: self.dump(DumpFiles.as_json),
-            SIGNAL_CLEAR: self.clear_vrrp_statistics,
+            SIGNAL_CLEAR: lambda: self.dump(lambda files: files.statistics(clears_vrrp=True)),
             upgrade.SIGNAL: self.upgrades.requested.set,
         }
 
     def on_interrupt(self) -> None:
         if not self.options.ignore_sigint:
             self.stopping.set()
-
-    def clear_vrrp_statistics(self) -> None:
-        """Write the statistics, then count from 0."""
-        self.dump(DumpFiles.statistics)
-        if self.dump_files is not None:
-            self.components.get(VrrpComponent).clear_statistics()
 
     def dump(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
         if self.dump_files is not None:  # otherwise the daemon is still starting

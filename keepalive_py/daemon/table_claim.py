@@ -1,31 +1,56 @@
-"""The claim of the daemon to the IPVS table of its network namespace."""
+"""The claim of the daemon to its part of the table of its network namespace."""
 
 from __future__ import annotations
 
 import asyncio
 
-from keepalive_py.dataplane.table_managers import TableMark, find_managers
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane import IPVS
+from keepalive_py.dataplane.claims import Claim, claim_of
+from keepalive_py.dataplane.table_managers import OURS, TableManaged, TableMark, find_conflicts
 from keepalive_py.system import log
 
 
 class TableClaim:
-    """Marks the table as managed by this daemon. Raises TableManaged if another daemon started at the same
-    moment. `namespace` None is that of the process."""
+    """`namespace` None is that of the process. `dataplane` is the name of the dataplane."""
 
-    def __init__(self, namespace: str | None) -> None:
+    def __init__(self, namespace: str | None, dataplane: str) -> None:
         self._namespace = namespace
+        self._in_ipvs = dataplane == IPVS
+        self._claim = Claim()
         self._mark: TableMark | None = None
-        try:
-            self._mark = TableMark(namespace)
-        except OSError as error:
-            log.warning(f"Cannot mark the IPVS table as managed by this daemon: {error.strerror}")
+
+    async def start(self, config: Config) -> None:
+        """Raises TableManaged if another daemon with a conflicting claim started at the same moment."""
+        await self.follow(config)
+        conflicts = await asyncio.to_thread(find_conflicts, self._claim, self._namespace, only=OURS)
+        if conflicts:
+            raise TableManaged(conflicts)
+
+    async def obstacle(self, config: Config) -> str:
+        """Return the conflict that a reload would cause, or ""."""
+        claim = await asyncio.to_thread(claim_of, config, in_ipvs=self._in_ipvs)
+        added = Claim(claim.services - self._claim.services, "" if self._claim.whole else claim.whole)
+        conflicts = await asyncio.to_thread(find_conflicts, added, self._namespace, own=self._claim)
+        return str(TableManaged(conflicts)) if conflicts else ""
+
+    async def follow(self, config: Config) -> None:
+        """Tell other daemons what this configuration uses."""
+        self._claim = await asyncio.to_thread(claim_of, config, in_ipvs=self._in_ipvs)
+        if not self._claim:
+            self.close()
+        elif self._mark is None:
+            try:
+                self._mark = TableMark(lambda: self._claim, self._namespace)
+            except OSError as error:
+                log.warning(f"Cannot mark the IPVS table as managed by this daemon: {error.strerror}")
 
     async def is_shared(self) -> bool:
-        """Return whether another program that manages the table has started since."""
+        """Return whether a program that may have the same services has started since."""
         if self._mark is None:
             return False
         with log.guard("the search for other managers of the table"):
-            others = await asyncio.to_thread(find_managers, self._namespace)
+            others = await asyncio.to_thread(find_conflicts, self._claim, self._namespace)
             if others:
                 log.warning(f"The IPVS table stays: {' and '.join(map(str, others))} manages it")
             return bool(others)
@@ -34,3 +59,4 @@ class TableClaim:
     def close(self) -> None:
         if self._mark is not None:
             self._mark.close()
+            self._mark = None

@@ -1,11 +1,12 @@
 """Find the programs that manage the IPVS table of a network namespace.
 
-Two managers undo each other's changes, and the stop of one removes the services of both. The process table
+Two managers of one service undo each other's changes, and the stop of one removes it. The process table
 decides, because keepalived 2.2.7 does not lock its pid file.
 
 Our daemon marks its table by listening on an abstract Unix socket (unix(7)). The name belongs to the network
 namespace, as the table does, and ends with the process. So it is also found from a container that does not
-see the processes of the host.
+see the processes of the host. The socket answers with the daemon's claim. Of another program only the table
+tells what it may have.
 """
 
 from __future__ import annotations
@@ -16,13 +17,16 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane.claims import EVERYTHING, Claim
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import namespaces
+from keepalive_py.sessions.proc import parse_keys
+from keepalive_py.system import identity
 
 __all__ = [
     "KEEPALIVED",
@@ -31,6 +35,7 @@ __all__ = [
     "Process",
     "TableManaged",
     "TableMark",
+    "find_conflicts",
     "find_listener",
     "find_managers",
     "processes",
@@ -41,6 +46,7 @@ KEEPALIVED: Final = "keepalived"
 OURS: Final = "keepalive-py"
 OTHERS: Final = frozenset({"ldirectord", "lvsd", "surealived", "seesaw_ncc"})
 MARK: Final = "\0keepalive_py/ipvs"
+ANSWER_TIMEOUT: Final = 10.0  # s
 CREDENTIALS: Final = struct.Struct("3i")  # struct ucred: pid, uid, gid
 NETLINK_GENERIC: Final = "16"  # linux/netlink.h
 LIBNL_PID_MASK: Final = 0x3FFFFF
@@ -59,40 +65,54 @@ class Manager:
 
 
 class TableManaged(KeepaliveError):
-    """Another program manages the table. The message tells the operator how to change that."""
+    """Other programs manage what this daemon would. The message tells the operator how to change that."""
 
-    def __init__(self, managers: Sequence[Manager]) -> None:
-        names = " and ".join(map(str, managers))
-        first = managers[0]
+    def __init__(self, conflicts: Mapping[Manager, str]) -> None:
+        names = " and ".join(map(str, conflicts))
+        first, reason = next(iter(conflicts.items()))
         hint = {KEEPALIVED: "to take over from it, run `keepalive-ctl takeover`", OURS: "stop it first"}.get(
             first.name, f"to take over, end it with `kill -KILL {first.pid}`, which keeps the table"
         )
-        verb = "manages" if len(managers) == 1 else "manage"
-        super().__init__(f"{names} {verb} the IPVS table of this network namespace: {hint}")
+        verb = "manages" if len(conflicts) == 1 else "manage"
+        super().__init__(f"{names} {verb} the IPVS table of this network namespace: {hint} ({reason})")
 
 
 class TableMark:
     """Marks the table as managed by this process until `close` or the end of the process."""
 
-    def __init__(self, namespace: str | None = None) -> None:
-        """Raises TableManaged if another daemon of ours has the mark, and OSError if another user took its
-        name. Needs a running event loop."""
+    def __init__(self, claim: Callable[[], Claim], namespace: str | None = None) -> None:
+        """Needs a running event loop. Raises OSError."""
+        self._claim = claim
+        self._answers: set[asyncio.Task[None]] = set()
         self._socket = namespaces.run_in(namespace, lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         self._socket.setblocking(False)
         try:
-            self._socket.bind(MARK)
+            try:
+                self._socket.bind(MARK)  # earlier releases look only for this name
+            except OSError:
+                self._socket.bind(f"{MARK}/{os.urandom(8).hex()}")
         except OSError:
             self._socket.close()
-            if owner := namespaces.run_in(namespace, _mark_owner):
-                raise TableManaged([owner]) from None
             raise
         self._socket.listen()
         asyncio.get_running_loop().add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
-        """Close the connections of those who ask: a full queue would hide the mark."""
+        """Close the connections of other users at once: a full queue would hide the mark."""
         with contextlib.suppress(OSError):
-            self._socket.accept()[0].close()
+            client = self._socket.accept()[0]
+            if _trusted_peer(client) is None:
+                client.close()
+                return
+            task = asyncio.get_running_loop().create_task(self._answer(client), name="claim")
+            self._answers.add(task)
+            task.add_done_callback(self._answers.discard)
+
+    async def _answer(self, client: socket.socket) -> None:
+        with client, contextlib.suppress(OSError):
+            client.setblocking(False)
+            async with asyncio.timeout(ANSWER_TIMEOUT):
+                await asyncio.get_running_loop().sock_sendall(client, self._claim().encode())
 
     def close(self) -> None:
         asyncio.get_running_loop().remove_reader(self._socket)
@@ -103,16 +123,68 @@ def find_managers(namespace: str | None = None) -> list[Manager]:
     """Return the other programs that manage the table of a network namespace (None: that of this thread).
 
     Only programs of root or of our own user count, so that other users cannot prevent a start."""
-    owner = namespaces.run_in(namespace, _mark_owner)
-    managers = [owner] if owner is not None and owner.pid != os.getpid() else []
-    sockets = namespaces.run_in(namespace, lambda: (namespaces.thread_net() / "netlink").stat())
+    return list(namespaces.run_in(namespace, _find_managers))
+
+
+def find_conflicts(
+    claim: Claim, namespace: str | None = None, *, only: str = "", own: Claim | None = None
+) -> dict[Manager, str]:
+    """Return the managers that conflict with a claim, each with the reason. Blocks.
+
+    `only` is the name of the program to look for; the services of `own` in the table are ours."""
+
+    def find() -> dict[Manager, str]:
+        conflicts = {}
+        marks = _find_managers()
+        claims = {manager: _ask(mark) for manager, mark in marks.items() if mark}
+        known = [each.services for each in (own or Claim(), *claims.values())]
+        for manager, mark in marks.items():
+            if only in ("", manager.name):
+                other = claims[manager] if mark else Claim(_services_in_table().difference(*known))
+                # Another program may add its services a moment later.
+                if reason := claim.conflict_with(other) or ("" if mark else claim.whole):
+                    conflicts[manager] = reason
+        return conflicts
+
+    return namespaces.run_in(namespace, find) if claim else {}
+
+
+def _find_managers() -> dict[Manager, str]:
+    """Return the managers of this thread's network namespace, with the marks of ours."""
+    managers = {}
+    listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
+    for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
+        if (pid := find_listener(f"\0{name}")) not in (None, os.getpid()):
+            managers[Manager(OURS, pid or 0)] = f"\0{name}"
+    sockets = (namespaces.thread_net() / "netlink").stat()
     for process in processes():
         with contextlib.suppress(OSError):  # the process has ended
             if (
                 process.name in OTHERS or (process.name == KEEPALIVED and process.is_checker())
             ) and os.path.samestat(os.stat(f"/proc/{process.pid}/net/netlink"), sockets):
-                managers.append(Manager(process.name, process.main_pid))
-    return list(dict.fromkeys(managers))
+                managers[Manager(process.name, process.main_pid)] = ""
+    return managers
+
+
+def _ask(mark: str) -> Claim:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.settimeout(ANSWER_TIMEOUT)
+        try:
+            client.connect(mark)
+            with client.makefile("rb") as answer:
+                return Claim.decode(answer.read())
+        except ConnectionRefusedError:  # it has ended
+            return Claim()
+        except OSError:
+            return EVERYTHING
+
+
+def _services_in_table() -> frozenset[str]:
+    try:
+        with (namespaces.thread_net() / "ip_vs").open() as lines:
+            return frozenset(map(str, parse_keys(lines)))
+    except FileNotFoundError:
+        return frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,14 +227,14 @@ def processes() -> Iterator[Process]:
 
 
 def read_process(pid: int) -> Process | None:
-    """Return None for other programs, those of other users, and those that have ended or are stopped
+    """Return None for other programs, ours, those of other users, and those that have ended or are stopped
     (SIGSTOP): `keepalive-ctl takeover` stops a program before it starts the next."""
     try:
         name = Path(f"/proc/{pid}/comm").read_text(errors="replace")
         words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
         # keepalived changes the one, ldirectord the other.
         names = {os.path.basename(words[0]), *name.split()[:1]} & {KEEPALIVED, *OTHERS}
-        if not names:
+        if not names or identity.catches_our_signal(pid):
             return None
         text = Path(f"/proc/{pid}/status").read_text(errors="replace")
     except OSError:
@@ -174,12 +246,6 @@ def read_process(pid: int) -> Process | None:
     return Process(names.pop(), pid, int(status["PPid"][0]), inner, tuple(words[1:-1]))
 
 
-def _mark_owner() -> Manager | None:
-    """Return the daemon that marked the table of this thread's network namespace."""
-    pid = find_listener(MARK)
-    return None if pid is None else Manager(OURS, pid)
-
-
 def find_listener(name: str) -> int | None:
     """Return the pid of the trusted process that listens on a Unix socket; 0 if it is not visible here."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
@@ -188,9 +254,13 @@ def find_listener(name: str) -> int | None:
             client.connect(name)
         except OSError:
             return None
-        pid, user, _group = CREDENTIALS.unpack(
-            client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-        )
+        return _trusted_peer(client)
+
+
+def _trusted_peer(connection: socket.socket) -> int | None:
+    pid, user, _group = CREDENTIALS.unpack(
+        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+    )
     return pid if _is_trusted(user) else None
 
 

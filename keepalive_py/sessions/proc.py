@@ -21,7 +21,8 @@ from functools import lru_cache
 from ipaddress import ip_address
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.net import Protocol
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.model import Session
 
 _PROTOCOLS = {protocol.name: int(protocol) for protocol in Protocol}
@@ -95,6 +96,18 @@ def parse_services(lines: Iterable[str]) -> Services:
                 if words[0] in _PROTOCOLS:
                     services.virtual.add((_PROTOCOLS[words[0]], *_end(words[1])))
     return services
+
+
+def parse_keys(lines: Iterable[str]) -> Iterator[ServiceKey]:
+    """Yield the services in the lines of `ip_vs`. It does not show the family of a firewall mark: both."""
+    for words in (line.split() for line in lines if not line.startswith(" ")):
+        with contextlib.suppress(ValueError, IndexError):
+            if words[0] == "FWM":
+                yield from (ServiceKey(family, fwmark=int(words[1], 16)) for family in Family)
+            elif words[0] in _PROTOCOLS:
+                address, port = _end(words[1])
+                endpoint = Endpoint(ip_address(address), port)
+                yield ServiceKey(endpoint.family, Protocol[words[0]], endpoint)
 
 
 def _end(text: str) -> tuple[bytes, int]:

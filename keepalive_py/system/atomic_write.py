@@ -156,7 +156,8 @@ def write_atomic(
                 os.fchmod(descriptor, mode)  # after fchown, which clears the setuid bits (chown(2))
                 if durable:
                     os.fsync(descriptor)
-            os.replace(draft, place.name, src_dir_fd=at, dst_dir_fd=at)
+                # Before the close, whose event some readers await under this name (inotify(7)).
+                os.replace(draft, place.name, src_dir_fd=at, dst_dir_fd=at)
         except BaseException:
             with contextlib.suppress(OSError):
                 os.unlink(draft, dir_fd=at)

@@ -22,6 +22,7 @@ from typing import Protocol
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.printable import printable
+from keepalive_py.system import identity
 from keepalive_py.system.atomic_write import open_for_writing
 
 MAX_BACKLOG = 8192  # lines
@@ -40,6 +41,7 @@ class LogLine:
     level: str
     text: str
     fields: Mapping[str, object] = field(default_factory=dict)
+    sender: tuple[str, int] | None = None  # see `identity.SENDER`
 
     def as_json(self) -> str:
         when = datetime.fromtimestamp(self.time, UTC).isoformat(timespec="microseconds")
@@ -272,14 +274,24 @@ class Syslog:
         self.ident = ident
         self.facility = FACILITIES[facility]
         self.form = form
+        self._vrrp_pid = 0
         self.writer = SyslogSocket(address, self.header(time.time(), "warning").encode())
 
-    def header(self, when: float, level: str) -> str:
+    def header(self, when: float, level: str, tag: str = "") -> str:
         stamp = time.strftime("%b %e %H:%M:%S", time.localtime(when))
-        return f"<{self.facility * 8 + SEVERITIES[level]}>{stamp} {self.ident}[{os.getpid()}]: "
+        tag = tag or f"{self.ident}[{os.getpid()}]"
+        return f"<{self.facility * 8 + SEVERITIES[level]}>{stamp} {tag}: "
 
     def write(self, line: LogLine) -> None:
-        self.writer.put(encode(self.header(line.time, line.level) + line.body(self.form)))
+        tag = self._tag_of_keepalived(line) if identity.command_line() else ""
+        self.writer.put(encode(self.header(line.time, line.level, tag) + line.body(self.form)))
+
+    def _tag_of_keepalived(self, line: LogLine) -> str:
+        """Return the identifier and the pid of the process of keepalived that would write the line."""
+        worker, self._vrrp_pid = line.sender or ("", self._vrrp_pid)
+        part = identity.syslog_part(line.text, worker)
+        pid = self._vrrp_pid if part == "_vrrp" else 0
+        return f"{self.ident.replace('_healthcheckers', part, 1)}[{pid or os.getpid()}]"
 
     def close(self) -> None:
         self.writer.close()

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 
 import structlog
 
+from keepalive_py.system.identity import SENDER
 from keepalive_py.system.log_handlers import Console, LogFile, LogHandler, LogLine, Syslog, is_journal
 from keepalive_py.system.options import Options
 
@@ -27,7 +28,8 @@ class LogRouter:
     def __call__(self, _logger: object, level: str, fields: Mapping[str, object]) -> str:
         rest = dict(fields)
         text = str(rest.pop("event", ""))  # structlog's name for the text
-        line = LogLine(time.time(), level, text, rest)
+        sender = rest.pop(SENDER, None)
+        line = LogLine(time.time(), level, text, rest, sender if isinstance(sender, tuple) else None)
         for handler in self.handlers:
             handler.write(line)
         raise structlog.DropEvent

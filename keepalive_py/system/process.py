@@ -13,6 +13,7 @@ import resource
 from collections.abc import Callable, Iterator
 
 from keepalive_py.config.model import GlobalDefs
+from keepalive_py.system import identity
 from keepalive_py.system.atomic_write import open_null, write_setting
 from keepalive_py.system.options import Options
 
@@ -115,7 +116,12 @@ def set_name(settings: GlobalDefs, warn: Warn) -> None:
     name = settings.checker_process_name or settings.process_name
     if name is None:
         name = "keepalived_lvs" if settings.process_names else "keepalive-py"
+    words = identity.command_line()
+    if words:  # this process is the parent for those who search
+        name = settings.process_name or identity.KEEPALIVED
     with warn_on_error(warn, f"set the process name to {name}"):
+        if words:
+            identity.set_command_line(words)
         write_setting(NAME_FILE, name[:COMM_LENGTH])
 
 

@@ -89,12 +89,12 @@ def start(
     )  # fmt: skip
 
 
-def start_python(module: str, descriptor: int, *others: int) -> Process:
-    """Start a module of this program as a process that inherits `descriptor` and gets its number as argument.
-    It inherits `others`, too. Raises OSError."""
+def start_python(module: str, descriptor: int, *others: int, words: Sequence[str] = ()) -> Process:
+    """Start a module of this program as a process that inherits `descriptor` and gets its number as last
+    argument, after `words`. It inherits `others`, too. Raises OSError."""
     environment = {**tool_environment(), "PYTHONPATH": PACKAGE_PARENT}
     return subprocess.Popen(
-        [sys.executable, "-P", "-m", module, str(descriptor)],
+        [sys.executable, "-P", "-m", module, *words, str(descriptor)],
         env=environment, stdout=DEVNULL, cwd="/", pass_fds=[descriptor, *others], **CLEAN,
     )  # fmt: skip
 

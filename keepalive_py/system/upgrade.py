@@ -14,12 +14,13 @@ import sys
 from typing import Final, NoReturn
 
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.system.identity import OUR_SIGNAL
 from keepalive_py.system.stored import Format, Unreadable
 from keepalive_py.system.subprocesses import run
 
 __all__ = ["EXIT_UPGRADE", "SIGNAL", "become", "check_handover", "obstacle", "taken_over"]
 
-SIGNAL: Final = signal.SIGRTMIN + 10
+SIGNAL: Final = OUR_SIGNAL
 EXIT_UPGRADE: Final = -1  # the process does not end, but executes another program
 CONFIG_TEST_TIMEOUT: Final = 120.0  # s, for the new program to read a large configuration
 # The first two releases answer as `-t` does. With these statuses they start, unless --strict is set.

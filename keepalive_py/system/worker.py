@@ -11,22 +11,25 @@ Log lines of a worker go through the main process, so the log has one order and 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import io
+import os
 import pickle
 import signal
 import socket
 import struct
 import sys
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
 import structlog
 
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.system import log
+from keepalive_py.system import identity, log
+from keepalive_py.system.identity import SENDER
 from keepalive_py.system.subprocesses import Process, start_python
 
 __all__ = ["Channel", "WorkerProcess", "run_worker"]
@@ -149,6 +152,7 @@ class WorkerProcess:
         self.restarts = 0
         self.is_stopping = False
         self.descriptors: tuple[int, ...] = ()  # that the process inherits
+        self.words: Sequence[str] = ()  # a command line that the process shows as its own
         self._channel: Channel | None = None
         self._process: Process | None = None
         self._started_at = 0.0
@@ -168,7 +172,9 @@ class WorkerProcess:
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                self._process = start_python(self.module, theirs.fileno(), *self.descriptors)
+                self._process = start_python(
+                    self.module, theirs.fileno(), *self.descriptors, words=self.words
+                )
             except OSError:
                 ours.close()
                 raise
@@ -221,7 +227,8 @@ class WorkerProcess:
 
     def _receive(self, message: object) -> None:
         if isinstance(message, LogRecord):
-            getattr(log.logger, message.level, log.logger.info)(message.text, **message.fields)
+            fields = {**message.fields, SENDER: (self.title, self.pid)} if self.words else message.fields
+            getattr(log.logger, message.level, log.logger.info)(message.text, **fields)
         else:
             self.on_message(message)
 
@@ -250,6 +257,7 @@ class WorkerProcess:
 
 
 IGNORED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+DUMP_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGRTMAX - 1)
 Serve = Callable[[Channel, asyncio.Queue[Any]], Awaitable[None]]
 
 
@@ -263,6 +271,14 @@ def run_worker(serve: Serve) -> int:
     """
     for number in (*IGNORED_SIGNALS, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)):
         signal.signal(number, signal.SIG_IGN)
+    if words := sys.argv[1:-1]:
+        with contextlib.suppress(OSError):
+            identity.set_command_line(words)
+        parent = os.getppid()
+        for number in DUMP_SIGNALS:  # keepalived's child processes answer them
+            signal.signal(
+                number, lambda number, _: os.kill(parent, number) if os.getppid() == parent else None
+            )
     end = socket.socket(fileno=int(sys.argv[-1]))
     end.set_inheritable(False)
     asyncio.run(_serve(serve, end))

@@ -11,7 +11,7 @@ from keepalive_py.bfd.component import BfdChecks
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.events import Event
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Address
@@ -20,9 +20,10 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem
-from keepalive_py.system import log, succession
+from keepalive_py.system import identity, log, succession
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.handover import find_offered_masters, load_masters, save_masters
 from keepalive_py.vrrp.notifications import Notifications, spare_scripts
 from keepalive_py.vrrp.process_settings import VrrpSettings
@@ -37,6 +38,7 @@ __all__ = ["VrrpComponent"]
 
 STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
+DUMP_TIMEOUT: Final = 10.0  # s
 REFUSAL_TIME: Final = 30.0  # s for which a refused advert is a problem
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 
@@ -50,6 +52,7 @@ class VrrpOptions:
     pid_file: str = ""
     keeps_addresses: Callable[[], bool] = lambda: False
     is_upgrading: Callable[[], bool] = lambda: False
+    log_detail: bool = False
 
 
 class VrrpComponent(Component):
@@ -83,6 +86,7 @@ class VrrpComponent(Component):
         self._masters: set[str] = set()
         self._inherited: tuple[str, ...] = ()
         self._node = node
+        self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
 
     @property
@@ -91,7 +95,11 @@ class VrrpComponent(Component):
 
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""
-        before, self._settings = self._settings, build_settings(config)
+        name = identity.KEEPALIVED if identity.command_line() else "keepalive-vrrp"
+        before, self._settings = (
+            self._settings,
+            replace(build_settings(config, name), logs_details=self._options.log_detail),
+        )
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
         if self._settings.is_used and self._worker is None:
@@ -135,9 +143,23 @@ class VrrpComponent(Component):
             "groups": dict(self._groups),
         }
 
-    def clear_statistics(self) -> None:
-        if self._worker is not None:
-            self._worker.send(messages.RequestStatus(clears_statistics=True))
+    async def read_dump(self, config: Config, *, clears_statistics: bool = False) -> State | None:
+        """Return the present state for the dump files; None without a VRRP process that answers."""
+        if self._worker is None:
+            return None
+        answer: asyncio.Future[messages.Dump] = asyncio.get_running_loop().create_future()
+        self._dump_requests.append(answer)
+        self._worker.send(messages.RequestStatus(clears_statistics, for_dump=True))
+        try:
+            dump = await asyncio.wait_for(answer, DUMP_TIMEOUT)
+        except TimeoutError:
+            log.warning("The VRRP process does not answer: its dump is not written")
+            return None
+        finally:
+            self._dump_requests.remove(answer)
+        return State(
+            config, self._settings, dump, dict(self._trackers.values), self._trackers.running_scripts()
+        )
 
     async def prepare_upgrade(self) -> str:
         if self._worker is None:
@@ -277,6 +299,9 @@ class VrrpComponent(Component):
                 f"VRRP instance {message.instance}: {message.reason}{also}",
                 reason="refused", instance=message.instance, address=message.address,
             )  # fmt: skip
+        elif isinstance(message, messages.Dump):
+            if answer := next((each for each in self._dump_requests if not each.done()), None):
+                answer.set_result(message)
         elif isinstance(message, messages.Status):
             is_first = not self._instances  # instances that continue report no change
             self._instances, self._groups = dict(message.instances), message.groups

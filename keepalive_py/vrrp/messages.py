@@ -79,6 +79,7 @@ class RequestStatus:
     """Ask for a `Status` with all instances. `clears_statistics`: start counting again."""
 
     clears_statistics: bool = False
+    for_dump: bool = False  # answer with a `Dump`
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +153,14 @@ class Status:
 
     instances: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     groups: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Dump:
+    """The status, whose instances have what only the dump files need, and the links of the host."""
+
+    status: Status
+    links: tuple[Mapping[str, Any], ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from keepalive_py.vrrp.process_settings import ProcessSettings
 from keepalive_py.vrrp.protocol.states import Reason, RouterState, Statistics
 from keepalive_py.vrrp.routers.saved import Saved, match_saved
 from keepalive_py.vrrp.routers.speaker import Speaker
-from keepalive_py.vrrp.routers.status import describe_instances
+from keepalive_py.vrrp.routers.status import describe_instances, details, links
 from keepalive_py.vrrp.scheduling import schedule
 
 __all__ = ["main"]
@@ -65,7 +65,21 @@ class VrrpProcess:
         elif isinstance(message, messages.YieldMastership):
             self.speaker.yield_mastership(message.reasons)
         elif isinstance(message, messages.RequestStatus):
-            send_status(self.speaker, self.channel, clears=message.clears_statistics)
+            self._send_status(message)
+
+    def _send_status(self, request: messages.RequestStatus) -> None:
+        speaker, now = self.speaker, asyncio.get_running_loop().time()
+        groups = {name: group.state.name for name, group in speaker.groups.items()}
+        instances = describe_instances(speaker, now)
+        if request.for_dump:
+            for name, port in speaker.ports.items():
+                instances[name] = {**instances[name], **details(port, speaker, self.interfaces)}
+            self.channel.send(messages.Dump(messages.Status(instances, groups), links(self.interfaces)))
+        else:
+            self.channel.send(messages.Status(instances, groups))
+        if request.clears_statistics:
+            for port in speaker.ports.values():
+                port.router.statistics = Statistics()
 
     def _configure(self, message: messages.Configure) -> None:
         """Do all that takes long first: a predecessor sends the adverts meanwhile."""
@@ -178,15 +192,6 @@ def report_masters(speaker: Speaker, inherited: tuple[str, ...]) -> None:
     for group in speaker.groups.values():
         if any(router.group is group for router in masters):
             group.host.on_group_state(group)
-
-
-def send_status(speaker: Speaker, channel: Channel, *, clears: bool) -> None:
-    now = asyncio.get_running_loop().time()
-    groups = {name: group.state.name for name, group in speaker.groups.items()}
-    channel.send(messages.Status(describe_instances(speaker, now), groups))
-    if clears:
-        for port in speaker.ports.values():
-            port.router.statistics = Statistics()
 
 
 def main() -> int:

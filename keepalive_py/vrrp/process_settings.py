@@ -42,6 +42,7 @@ class VrrpSettings:
     boot_delay: float = 0.0  # s after the start of the host
     link_delays: tuple[tuple[str, float, float], ...] = ()
     logs_unknown_routers: bool = False
+    logs_details: bool = False
 
     @property
     def is_used(self) -> bool:

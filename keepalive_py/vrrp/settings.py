@@ -39,8 +39,8 @@ MIN_CLOCK_WINDOW: Final = 5  # s
 MAX_CLOCK_WINDOW: Final = 300
 
 
-def build_settings(config: Config) -> VrrpSettings:
-    """Return the settings for a configuration."""
+def build_settings(config: Config, process_name: str = "keepalive-vrrp") -> VrrpSettings:
+    """Return the settings for a configuration, which may replace `process_name`."""
     defs = config.global_defs
     groups = {name: group for group in config.vrrp_groups.values() for name in group.members}
     instances = tuple(instance for instance in config.vrrp_instances.values() if instance.is_complete)
@@ -53,7 +53,7 @@ def build_settings(config: Config) -> VrrpSettings:
             nice=defs.vrrp_priority,
             cpus=defs.vrrp_cpu_affinity,
             is_locked=defs.vrrp_no_swap,
-            name=defs.vrrp_process_name or ("keepalived_vrrp" if defs.process_names else "keepalive-vrrp"),
+            name=defs.vrrp_process_name or ("keepalived_vrrp" if defs.process_names else process_name),
         ),
         boot_delay=defs.vrrp_delay_after_boot,
         link_delays=tuple((delay.interface, delay.down, delay.up) for delay in config.link_delays),
@@ -193,11 +193,11 @@ def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> Hm
 
 
 def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
-    delay = first_set(instance.garp_master_delay, 0 if defs.vrrp_min_garp else defs.vrrp_garp_master_delay)
-    repeat = first_set(instance.garp_master_repeat, 1 if defs.vrrp_min_garp else defs.vrrp_garp_master_repeat)
+    delay = 0 if defs.vrrp_min_garp else defs.vrrp_garp_master_delay
+    repeat = 1 if defs.vrrp_min_garp else defs.vrrp_garp_master_repeat
     return {
-        "garp_delay": float(delay),
-        "garp_repeat": repeat,
+        "garp_delay": float(first_set(instance.garp_master_delay, delay)),
+        "garp_repeat": first_set(instance.garp_master_repeat, repeat),
         "garp_refresh": float(first_set(instance.garp_master_refresh, defs.vrrp_garp_master_refresh)),
         "garp_refresh_repeat": first_set(
             instance.garp_master_refresh_repeat, defs.vrrp_garp_master_refresh_repeat

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from keepalive_py.problem import Problem
-from keepalive_py.system import log, succession
+from keepalive_py.system import identity, log, succession
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.stored import Json
 from keepalive_py.system.worker import WorkerProcess
@@ -40,6 +40,7 @@ class Supervisor:
         pid_file: str,
     ) -> None:
         self.process = WorkerProcess(TITLE, MODULE, self._receive, self._on_start)
+        self.process.words = identity.command_line()
         self._on_message = on_message
         self._greeting = greeting
         self._on_tick = on_tick
@@ -108,7 +109,7 @@ class Supervisor:
     def _write_pid(self) -> None:
         if self._pid_file:
             try:
-                write_atomic(self._pid_file, f"{self.process.pid}\n".encode())
+                write_atomic(self._pid_file, f"{self.process.pid}\n".encode(), mode=0o644)
             except OSError as error:
                 log.warning(f"Cannot write {self._pid_file}: {error.strerror}")
 

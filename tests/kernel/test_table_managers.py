@@ -14,7 +14,7 @@ from lab.needs import lacking
 from lab.topology import VIP, Topology
 
 from keepalive_py.dataplane.table_managers import Manager, find_managers
-from keepalive_py.lab.waiting import equal
+from keepalive_py.lab.waiting import equal, eventually
 
 LACKING = lacking("ipvsadm", "ip", "keepalived")
 pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
@@ -70,7 +70,7 @@ def until_found(topology: Topology, *managers: Manager) -> None:
 def refusal(daemon: Daemon) -> str:
     daemon.start()
     assert daemon.wait() == EXIT_TABLE_MANAGED
-    return next(line for line in daemon.lines() if "the IPVS table of this network namespace" in line)
+    return [line for line in daemon.lines() if "the IPVS table of this network namespace" in line][-1]
 
 
 def test_the_start_beside_keepalived_is_refused(
@@ -112,3 +112,48 @@ def test_a_stop_leaves_the_table_to_a_manager_that_started_later(
     assert ours.stop() == 0
     assert f"The IPVS table stays: keepalived (pid {keepalived.pid}) manages it" in ours.lines()
     assert list(table.read(topology.node)) == [f"TCP {VIP[4]}:80"]
+
+
+def only_service(port, more=""):
+    return more + CONFIG.partition("vrrp_instance")[0].replace(" 80 {", f" {port} {{", 1)
+
+
+def test_daemons_with_different_services_share_the_table(topology, daemons):
+    def ports():
+        return sorted(int(name.rpartition(":")[2]) for name in table.read(topology.node))
+
+    topology.node.output(["ipvsadm", "--clear"])
+    keepalived, ours, second = daemons
+    for daemon, port in zip(daemons, (81, 82, 83), strict=True):
+        daemon.config.write_text(only_service(port))
+        daemon.start_and_wait()
+    equal(ports, [81, 82, 83], within=LONG, what="the services")
+
+    for text, reason in (
+        (only_service(83) + only_service(81), f"both have TCP {VIP[4]}:81"),
+        (only_service(83) + only_service(82), f"both have TCP {VIP[4]}:82"),
+        (only_service(83, "global_defs {\n lvs_flush_on_stop\n}\n"), "one of them flushes the table"),
+    ):
+        second.config.write_text(text)
+        second.reload()
+        eventually(lambda: reason in second.log.read_text(), within=LONG, what=second.tail)  # noqa: B023
+    assert keepalived.stop() == 0
+    assert second.stop() == 0
+    assert ports() == [82]
+    assert "one of them flushes the table" in refusal(second)
+
+    ours.kill()
+    second.config.write_text(only_service(83))
+    for daemon in (second, ours):
+        daemon.start_and_wait()
+    assert ports() == [82, 83]
+
+
+def test_a_daemon_without_services_claims_nothing(topology, daemons):
+    _, ours, second = daemons
+    ours.config.write_text("vrrp_instance" + CONFIG.partition("vrrp_instance")[2])
+    ours.start_and_wait()
+    until_found(topology)
+    second.config.write_text(only_service(84))
+    second.start_and_wait()
+    until_found(topology, Manager("keepalive-py", second.pid))

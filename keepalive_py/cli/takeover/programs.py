@@ -16,6 +16,7 @@ from typing import Final
 from keepalive_py.cli import options as command_line
 from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_managers, read_process
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.system import identity
 from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 __all__ = [
@@ -117,8 +118,10 @@ def find_running(program: Program) -> Running:
         how = f"runs {len(pids)} times" if len(pids) > 1 else "does not run"
         raise KeepaliveError(f"{program.name} {how} in this network namespace and container")
     pid = pids[0]
-    words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[1:-1]
-    if program.name == OURS:  # the first words are for the interpreter
+    first, *words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
+    if os.path.basename(first) == KEEPALIVED and program.name == OURS:
+        words = list(filter(None, words))
+    elif program.name == OURS:  # the first words are for the interpreter
         names = [os.path.basename(word) for word in words]
         words = words[next(names.index(name) for name in (OURS, "keepalive_py") if name in names) + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
@@ -139,7 +142,10 @@ def is_part_of(program: Program, process: Path) -> bool:
     """Return whether this folder of /proc is a child of the program's main process. Raises OSError."""
     if program is KEEPALIVE_PY:
         words = (process / "cmdline").read_text(errors="replace").split("\0")
-        return words[2:4] == ["-m", VRRP_MODULE] and process.stat().st_uid == os.geteuid()
+        is_renamed = os.path.basename(words[0]) == KEEPALIVED and all(
+            identity.catches_our_signal(pid) for pid in (int(process.name), parent_of(int(process.name)))
+        )
+        return (is_renamed or words[2:4] == ["-m", VRRP_MODULE]) and process.stat().st_uid == os.geteuid()
     child = read_process(int(process.name))
     if child is None or child.name != program.name or child.main_pid == child.pid:
         return False

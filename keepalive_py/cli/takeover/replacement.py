@@ -103,6 +103,11 @@ def check_config(new: Program, arguments: Sequence[str], options: Options) -> Co
     for line in dict.fromkeys(each.summary for each in loaded.diagnostics if each.code in IGNORED_LINES):
         step(f"Warning: {line}")
     if new is KEEPALIVED_PROGRAM:
+        if (
+            "Keepalive_py"
+            in subprocess.run([*new.command, "--version"], capture_output=True, text=True).stderr
+        ):
+            raise KeepaliveError("`keepalived` is a link to keepalive-py: install keepalived first")
         servers = (rs for vs in loaded.config.virtual_servers for rs in vs.real_servers)
         if any(check.alpha for rs in servers for check in rs.checks):
             step("Warning: keepalived takes servers with `alpha` out until their first check has passed")

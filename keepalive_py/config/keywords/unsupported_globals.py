@@ -95,7 +95,6 @@ NO_EFFECT_GLOBALS: Final = (
         NO_LIMIT, "checker_rlimit_rtime", Integer(1, UINT32), "Old name.",
         into="checker_rlimit_rttime", deprecated="checker_rlimit_rttime", quietly=True,
     ),
-    _ignored("it is for VRRP", "json_version", Integer(1, 2), "Version of the JSON.", since=NEWER),
     _ignored("keepalived does not use it either", "random_seed", BUFFER, "Seed of random numbers."),
     _ignored(
         LARGE_BUFFER, "lvs_netlink_cmd_rcv_bufs", BUFFER, "Receive buffer for IPVS commands.",

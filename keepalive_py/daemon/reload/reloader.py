@@ -26,6 +26,7 @@ from keepalive_py.daemon.reload.reload_checks import (
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
+from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
@@ -96,6 +97,7 @@ class Reloader:
         self.confirmed = ""  # digest of the configuration that may remove more than `--max-removals`
         self.pools_changed = asyncio.Event()  # the files of the registered servers
         self.refused_pools: dict[str, str] = {}  # with the reason
+        self.claim: TableClaim | None = None
         self._busy = asyncio.Lock()
         self._balancer = balancer
         self._components = components
@@ -201,6 +203,8 @@ class Reloader:
         if why := self.rejection_reason(loaded):
             log.log_diagnostics(loaded.errors)
             self._reject(loaded, why)
+        elif self.claim and loaded.config and (why := await self.claim.obstacle(loaded.config)):
+            self._reject(loaded, why)
         elif pending := await self._find_pending(loaded):
             self._reject(loaded, f"{pending}: apply it with `keepalive-ctl reload --confirm`", pending)
         else:
@@ -287,6 +291,8 @@ class Reloader:
         _reopen_log_files()
         await self._components.prepare(config)
         await self._balancer.reload(loaded)
+        if self.claim is not None:
+            await self.claim.follow(config)
         self.applied_at = time.time()
         await self._components.configure(config)
         await self._balancer.event_log.write_down()

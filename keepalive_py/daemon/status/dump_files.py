@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.daemon.paths import Paths
@@ -24,8 +23,8 @@ from keepalive_py.daemon.status.snapshot import (
 )
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
-from keepalive_py.vrrp import dump as vrrp_dump
 from keepalive_py.vrrp.component import VrrpComponent
+from keepalive_py.vrrp.dumps import State
 
 __all__ = ["DumpFiles"]
 
@@ -46,37 +45,53 @@ class DumpFiles:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def data(self) -> None:
-        pid, config = os.getpid(), self.context.config
+        """VRRP comes first in each method: its readers wait only briefly."""
+        from keepalive_py.vrrp.dumps.data import data_lines
+
+        pid = os.getpid()
         log.info(f"Printing parent data for process({pid}) on signal")
+        if state := await self._read_vrrp():
+            head = dump.global_definitions(state.config.global_defs)
+            await self._write(self.paths.vrrp_data, lambda: dump.join_lines(head, data_lines(state)))
         await self._write(self.paths.parent_data, self._parent_data)
         log.info(f"Printing checker data for process({pid}) on signal")
         await self._write(self.paths.check_data, self._check_data)
-        if self._vrrp:
-            await self._write(self.paths.vrrp_data, lambda: vrrp_dump.data_text(config, self._vrrp))
 
-    async def statistics(self) -> None:
+    async def statistics(self, *, clears_vrrp: bool = False) -> None:
+        from keepalive_py.vrrp.dumps.statistics import statistics_text as vrrp_text
+
         log.info(f"Printing statistics for process({os.getpid()}) on signal")
+        if state := await self._read_vrrp(clears_statistics=clears_vrrp):
+            await self._write(
+                self.paths.vrrp_statistics, lambda: vrrp_text(state.dump.status.instances.values())
+            )
         await self._write(
             self.paths.statistics,
             lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context))),
         )
-        if self._vrrp:
-            text = vrrp_dump.statistics_text(self._vrrp["instances"])
-            await self._write(self.paths.vrrp_statistics, lambda: text)
 
     async def as_json(self) -> None:
+        from keepalive_py.vrrp.dumps.as_json import json_document
+
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
+        if state := await self._read_vrrp():
+            await self._write(self.paths.vrrp_json, lambda: json.dumps(json_document(state), indent=2) + "\n")
         await self._write(
             self.paths.check_json,
             lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(self.context)), indent=2) + "\n",
         )
-        if self._vrrp:
-            instances = vrrp_dump.as_json(self.context.config, self._vrrp["instances"])
-            await self._write(self.paths.vrrp_json, lambda: json.dumps(instances, indent=2) + "\n")
 
-    @property
-    def _vrrp(self) -> Mapping[str, Any]:
-        return self.context.components.get(VrrpComponent).status()
+    async def log_vrrp(self) -> None:
+        """Log the VRRP part of the data, for `--dump-conf`."""
+        from keepalive_py.vrrp.dumps.data import data_lines
+
+        if state := await self._read_vrrp():
+            for line in data_lines(state):
+                log.info(line)
+
+    async def _read_vrrp(self, *, clears_statistics: bool = False) -> State | None:
+        vrrp = self.context.components.get(VrrpComponent)
+        return await vrrp.read_dump(self.context.config, clears_statistics=clears_statistics)
 
     async def _write(self, path: str, render: Callable[[], str]) -> None:
         try:

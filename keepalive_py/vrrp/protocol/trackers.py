@@ -21,6 +21,7 @@ class Effect:
     priority: int
     faults: Mapping[str, str]
     awaited: tuple[TrackedObject, ...]
+    total: int = 0  # the priority before it is limited
 
 
 def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | None]) -> Effect:
@@ -37,8 +38,8 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
         else:
             total += _contribution(tracked, value)
     if settings.is_owner:
-        return Effect(OWNER_PRIORITY, faults, tuple(awaited))
-    return Effect(min(max(total, 1), OWNER_PRIORITY - 1), faults, tuple(awaited))
+        return Effect(OWNER_PRIORITY, faults, tuple(awaited), OWNER_PRIORITY)
+    return Effect(min(max(total, 1), OWNER_PRIORITY - 1), faults, tuple(awaited), total)
 
 
 def _is_fault(tracked: Tracked, value: int) -> bool:

@@ -31,6 +31,7 @@ class RouterHost:
         self._interfaces = interfaces
         self._adverts = adverts
         self._notify = notify
+        self.logs_details = False  # a line for each address would delay a takeover
 
     def send_advert(self, router: VirtualRouter, priority: int) -> None:
         port = self._ports.get(router.settings.name)
@@ -48,7 +49,12 @@ class RouterHost:
             self._interfaces.remove_instance_state(port.instance)
 
     def send_gratuitous(self, router: VirtualRouter, repeat: int) -> None:
-        self._interfaces.send_gratuitous(self._ports[router.settings.name].instance, repeat)
+        instance = self._ports[router.settings.name].instance
+        self._interfaces.send_gratuitous(instance, repeat)
+        if self.logs_details:
+            for each in (*instance.virtual_addresses, *instance.excluded_addresses):
+                kind = "gratuitous ARP" if each.address.version == 4 else "unsolicited Neighbour Advert"
+                self.log(None, f"Sending {kind} on {each.interface or instance.interface} for {each.address}")
 
     def on_state(self, router: VirtualRouter, reason: Reason, detail: str) -> None:
         port = self._ports[router.settings.name]

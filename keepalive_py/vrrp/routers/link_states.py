@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 
+from keepalive_py.system import log
 from keepalive_py.vrrp.actions import InterfaceEvent, InterfaceState, LinkChanged
 
 
@@ -16,6 +17,14 @@ class LinkStates:
         self._on_event = on_event
         self._delays: dict[str, tuple[float, float]] = {}  # down and up, by interface
         self._links: dict[str, tuple[bool, float]] = {}  # the state that counts, and when it began to differ
+        self._down: set[str] = set()  # as logged
+
+    def log_change(self, interface: str) -> None:
+        link = self._interfaces.link(interface)
+        is_down = link is None or not link.is_up
+        if is_down != (interface in self._down):
+            self._down ^= {interface}
+            log.info(f"Netlink reports {interface} {'down' if is_down else 'up'}")
 
     def configure(self, delays: Iterable[tuple[str, float, float]]) -> None:
         self._delays = {interface: (down, up) for interface, down, up in delays}

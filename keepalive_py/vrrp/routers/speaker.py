@@ -59,6 +59,7 @@ class Speaker:
         is_first = not self.settings.is_used
         self.links.configure(settings.link_delays)
         self.adverts.logs_unknown_routers = settings.logs_unknown_routers
+        self._host.logs_details = settings.logs_details
         former = match_routers(self.settings.routers, settings.routers)
         self.settings = settings
         instances = {instance.name: instance for instance in settings.interfaces.instances}
@@ -144,9 +145,9 @@ class Speaker:
                 port.schedule()
 
     def _is_ready(self, port: Port) -> bool:
-        return bool(port.router.faults) or not self._effect_on(port).awaited
+        return bool(port.router.faults) or not self.effect_on(port).awaited
 
-    def _effect_on(self, port: Port) -> Effect:
+    def effect_on(self, port: Port) -> Effect:
         """Combine all that the router tracks. Links are known at once."""
         settings = port.router.settings
         links = {
@@ -171,6 +172,7 @@ class Speaker:
         elif isinstance(event, HostChanged):
             self._look_again()
         elif any(port.depends_on(event.interface) for port in self.ports.values()):
+            self.links.log_change(event.interface)
             self._look_at(self._loop.time())  # once for all links that have changed together
 
     def _look_at(self, when: float) -> None:
@@ -215,7 +217,7 @@ class Speaker:
     def evaluate(self, ports: Collection[Port]) -> None:
         """Bring faults and priorities of these routers up to date, and the states of all."""
         now = self._loop.time()
-        effects = [(port, self._effect_on(port)) for port in ports]
+        effects = [(port, self.effect_on(port)) for port in ports]
         for port, effect in effects:  # all first, so that a group stays in FAULT from one cause to the next
             port.router.faults = self._faults(port, effect)
         for port, effect in effects:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from ipaddress import ip_address
 from typing import Any
 
+from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.protocol.router import VirtualRouter
 from keepalive_py.vrrp.protocol.states import RouterState, Statistics
 from keepalive_py.vrrp.routers.port import Port
 from keepalive_py.vrrp.routers.speaker import Speaker
 
-__all__ = ["describe_instances"]
+__all__ = ["describe_instances", "details", "links"]
 
 
 def describe_instances(speaker: Speaker, now: float) -> dict[str, Mapping[str, Any]]:
@@ -51,3 +53,30 @@ def next_timer(router: VirtualRouter, now: float) -> float | None:
     if router.state not in (RouterState.MASTER, RouterState.BACKUP) or router.deadline == float("inf"):
         return None
     return round(max(router.deadline - now, 0.0), 3)
+
+
+def details(port: Port, speaker: Speaker, interfaces: HostInterfaces) -> Mapping[str, Any]:
+    """Return what the dump files have beyond `describe`."""
+    instance, backup, plan = port.instance, port.router.as_backup, interfaces.writer.plan
+    effect = speaker.effect_on(port)
+    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    return {
+        "total_priority": effect.total,
+        "awaited": len(effect.awaited),
+        "own_interface": plan.interface_of(instance),
+        "address_interfaces": [plan.interface_of(instance, address) for address in addresses],
+        "master_down_seconds": backup.master_down_time,
+        "master_interval_seconds": backup.export()["interval"],
+    }
+
+
+def links(interfaces: HostInterfaces) -> tuple[Mapping[str, Any], ...]:
+    table = interfaces.kernel.table
+    return tuple(
+        {
+            **link._asdict(),
+            "hardware_address": link.hardware_address.hex(":"),
+            "addresses": [str(ip_address(place[1])) for place in table.on_interface(name)],
+        }
+        for name, link in table.links.items()
+    )

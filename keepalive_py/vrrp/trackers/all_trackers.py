@@ -96,6 +96,9 @@ class AllTrackers:
         for name in self._tracked_services - self._unchecked.keys():
             self._set("service", name, int(found.get(name, False)))
 
+    def running_scripts(self) -> frozenset[str]:
+        return frozenset(name for name, run in self._scripts.runs.items() if run.is_running)
+
     def on_tick(self) -> None:
         """Look for first results that caused no event."""
         if self._unchecked:

@@ -28,8 +28,13 @@ class ScriptRun:
         self.result = ""
         self._has_result = False
         self._streak = 0
+        self._status = 0
         self._child: Child | None = None
         self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self._child is not None
 
     def continue_with(self, value: int | None, *, has_result: bool) -> None:
         """Keep the value from before a reload or upgrade: `init_fail` is for the start."""
@@ -64,6 +69,9 @@ class ScriptRun:
             # The script did not run: this says nothing about what it tests.
             log.warn_ratelimited(f"VRRP_Script({self.script.name}) did not run: {outcome}")
             return
+        if isinstance(outcome, Exit) and not outcome.timed_out and outcome.status not in (None, self._status):
+            self._status = outcome.status or 0
+            log.info(f"Script `{self.script.name}` now returning {outcome.status}")
         is_good, text = describe(outcome)
         self._count(is_good, text)
 

@@ -22,7 +22,7 @@ from keepalive_py.config.schema.value_types import Ignored
 # `config export` has the settings that have an effect. These keywords are accepted, and have none.
 NOT_EXPORTED = re.compile(
     r"field keepalive-ctl config export (\.global_defs)?\.(child_wait_time|enable_snmp_checker|enable_traps"
-    r"|json_version|lvs_netlink_(cmd|monitor)_rcv_bufs_force|snmp_vs_stats_update_interval)"
+    r"|lvs_netlink_(cmd|monitor)_rcv_bufs_force|snmp_vs_stats_update_interval)"
 )
 
 

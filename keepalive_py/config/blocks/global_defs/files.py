@@ -14,7 +14,7 @@ from keepalive_py.config.schema.declarations import (
     keyword,
 )
 from keepalive_py.config.schema.global_value_types import NEWER, ONCE, OptionalWord, words_in
-from keepalive_py.config.schema.value_types import Flag, Switch, Text
+from keepalive_py.config.schema.value_types import Flag, Integer, Switch, Text
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["FileSettings"]
@@ -78,6 +78,13 @@ class FileSettings:
         on_missing=OnMissingValue.ERROR,
         since=NEWER,
         doc="File that SIGUSR2 writes the statistics to.",
+    )
+    json_version: int = keyword(
+        "json_version",
+        Integer(1, 2),
+        default=1,
+        since=NEWER,
+        doc="Layout of keepalived.json: 1 is a list of the VRRP instances, 2 an object with that list.",
     )
     json_dump_file: str | None = keyword(
         "json_dump_file",

@@ -1,0 +1,70 @@
+"""Started as `keepalived`, the program looks like it to tools that search for a process or read a version.
+
+Our processes stay recognizable: they catch the signal for an upgrade, which keepalived does not.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+__all__ = [
+    "KEEPALIVED",
+    "OUR_SIGNAL",
+    "SENDER",
+    "catches_our_signal",
+    "command_line",
+    "set_command_line",
+    "syslog_part",
+]
+
+KEEPALIVED: Final = "keepalived"
+OUR_SIGNAL: Final = signal.SIGRTMIN + 10
+SENDER: Final = "_sender"  # a field of a log line: the title and the pid of the worker that sent it
+PR_SET_MM, PR_SET_MM_ARG_END = 35, 9  # linux/prctl.h
+ARGUMENTS: Final = slice(45, 47)  # arg_start and arg_end among the fields behind the name, see proc(5)
+# Lines of the main process that keepalived writes in another one, by their first words.
+PARENT_LINES: Final = (
+    "Starting ", "Running on ", "Command line: ", "Configuration file ", "Opening file ", "Startup complete",
+    "Reloading ", "Reload ", "Printing parent ", "Stopping", "Stopped ", "daemon is already running",
+)  # fmt: skip
+VRRP_LINES: Final = ("VRRP_", "Script `", "Track script ", "Printing VRRP ")
+
+
+def command_line() -> list[str]:
+    """Return the command line if the program was started as keepalived, else []."""
+    return sys.argv if sys.argv and os.path.basename(sys.argv[0]) == KEEPALIVED else []
+
+
+def set_command_line(words: Sequence[str]) -> None:
+    """Show these words in place of the interpreter's command line, which must be longer. Raises OSError."""
+    if not callable(signal.getsignal(OUR_SIGNAL)):
+        signal.signal(OUR_SIGNAL, lambda *_: None)
+    with open("/proc/self/stat", "rb") as file:
+        start, end = map(int, file.read().rpartition(b")")[2].split()[ARGUMENTS])
+    text = b"".join(os.fsencode(word) + b"\0" for word in words)
+    if len(text) <= end - start:
+        ctypes.memmove(start, text.ljust(end - start, b"\0"), end - start)
+        # Without CAP_SYS_RESOURCE, empty words stay at the end.
+        arguments = map(ctypes.c_ulong, (PR_SET_MM_ARG_END, start + len(text), 0, 0))
+        ctypes.CDLL(None).prctl(PR_SET_MM, *arguments)
+
+
+def catches_our_signal(pid: int) -> bool:
+    """Return whether a process with the name keepalived is one of ours."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
+        caught = next(line for line in file if line.startswith(b"SigCgt:"))
+        return bool(int(caught.split()[1], 16) >> (OUR_SIGNAL - 1) & 1)
+    return False
+
+
+def syslog_part(text: str, worker: str) -> str:
+    """Return what follows `Keepalived` in the identifier of a line. `worker` has sent it, "": none."""
+    if worker == "VRRP" or text.startswith(VRRP_LINES):
+        return "_vrrp"
+    return "" if text.startswith(PARENT_LINES) else "_healthcheckers"

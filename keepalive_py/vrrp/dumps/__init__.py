@@ -1,0 +1,33 @@
+"""The files that signals ask for, in keepalived's layout: scripts and exporters read them.
+
+| module | file |
+|---|---|
+| `data` | keepalived.data |
+| `as_json` | keepalived.json |
+| `statistics` | keepalived.stats |
+
+They have no passwords, and no numbers of descriptors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.vrrp.messages import Dump
+from keepalive_py.vrrp.process_settings import VrrpSettings
+from keepalive_py.vrrp.protocol.trackers import TrackedObject
+
+__all__ = ["State"]
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """`values` are the results of the tracked objects, `running` the names of the scripts that run now."""
+
+    config: Config
+    settings: VrrpSettings
+    dump: Dump
+    values: Mapping[TrackedObject, int]
+    running: frozenset[str]

@@ -1,0 +1,237 @@
+"""The VRRP sections of keepalived.data."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from keepalive_py.config.vrrp_consistency import first_set
+from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.instance import Instance, instances, quoted, route_text
+from keepalive_py.vrrp.protocol.settings import Authentication
+
+Lines = Iterator[str]
+
+AUTHENTICATION: Final = {
+    Authentication.NONE: "none",
+    Authentication.PASS: "SIMPLE_PASSWORD",
+    Authentication.AH: "IPSEC_AH",
+}
+TRACKED: Final = {
+    "interface": "interfaces",
+    "script": "scripts",
+    "file": "files",
+    "process": "processes",
+    "bfd": "BFDs",
+}
+SCRIPT_TITLES: Final = {"": "Generic", "master_rx_lower_pri": "Master rx lower priority advert"}
+SCRIPT_STATUS: Final = {None: "INIT", 0: "BAD", 1: "GOOD"}
+LINK_FLAGS: Final = {0x1: "UP", 0x40: "RUNNING"}  # linux/if.h
+
+
+def data_lines(state: State) -> Lines:
+    every = list(instances(state))
+    yield from _section("VRRP Topology", (line for each in every for line in _instance(each, state)))
+    yield from _section("VRRP Sync groups", _groups(state, every))
+    yield from _section("VRRP Scripts", _scripts(state, every))
+    yield from _section("VRRP Track files", _files(state, every))
+    yield from _section("VRRP Track processes", _processes(state, every))
+    yield from _section("Interfaces", _links(state))
+
+
+def _section(title: str, lines: Iterable[str]) -> Lines:
+    return _titled(f"------< {title} >------", lines, "")
+
+
+def _titled(title: str, lines: Iterable[str], indent: str = "     ") -> Lines:
+    """Yield nothing without lines."""
+    for number, line in enumerate(lines):
+        if not number:
+            yield title
+        yield indent + line
+
+
+def _moment(seconds: float) -> str:
+    date = time.strftime(f"%a %b %d %H:%M:%S.{int(seconds % 1 * 1e6):06} %Y", time.localtime(seconds))
+    return f"{seconds:.6f} ({date})"
+
+
+def _words(value: object, yes: str, no: str) -> str:
+    return yes if value else no
+
+
+def _instance(instance: Instance, state: State) -> Lines:
+    yield f" VRRP Instance = {instance.router.name}"
+    for part in (_state(instance), _link(instance, state), _settings(instance), _holdings(instance)):
+        yield from (f"   {line}" for line in part)
+    for kind, title in TRACKED.items():
+        comma = "," if kind in ("file", "process") else ""
+        texts = (
+            f"{each.name}{comma} weight {each.weight}{_words(each.reverse, ' reverse', '')}"
+            for each in instance.tracked(kind)
+        )
+        yield from _titled(f"   Tracked {title} :", texts)
+    block, defs = instance.block, instance.defs
+    yield f"   Using smtp notification = {_words(instance.sends_mail, 'yes', 'no')}"
+    yield f"   Notify deleted = {_words(block.notify_deleted, 'Deleted', 'Fault')}"
+    for word, script in instance.scripts():
+        yield f"   {SCRIPT_TITLES.get(word, word.capitalize())} state transition script = {quoted(script)}"
+    notifies = first_set(block.notify_priority_changes, defs.vrrp_notify_priority_changes)
+    yield f"   Notify priority changes = {_words(notifies, 'true', 'false')}"
+
+
+def _state(instance: Instance) -> Lines:
+    status, router = instance.status, instance.router
+    yield f"VRRP Version = {router.version}"
+    if status["group"]:
+        yield f"Sync group = {status['group']}"
+    yield f"State = {status['state']}"
+    if status["state"] == "BACKUP":
+        yield f"Master router = {status['master'] or '0.0.0.0'}"
+        yield f"Master priority = {status['master_priority']}"
+        if router.version == 3:
+            yield f"Master advert int = {status['master_interval_seconds']:.2f} sec"
+    yield f"Wantstate = {status['state']}"
+    yield f"Number of interface and track script faults = {len(status['faults'])}"
+    yield f"Number of track scripts init = {status['awaited']}"
+    yield f"Last transition = {_moment(status['changed_at'])}"
+    timer = status["next_timer_seconds"]
+    yield f"Read timeout = {'DISABLED' if timer is None else _moment(time.time() + timer)}"
+    yield f"Master down timer = {int(status['master_down_seconds'] * 1e6)} usecs"
+
+
+def _link(instance: Instance, state: State) -> Lines:
+    block, own = instance.block, instance.status["own_interface"]
+    if own == block.interface:
+        yield f"Interface = {own}"
+    else:
+        if block.virtual_mac:
+            is_up = _words(
+                any(each["name"] == own and each["flags"] & 1 for each in state.dump.links), "true", "false"
+            )
+            from_base = _words(block.transmit_from_base, "true", "false")
+            yield f"Use VMAC, i/f name {own}, is_up = {is_up}, xmit_base = {from_base}"
+        yield f"Interface = {own}, {_words(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
+    yield f"Using src_ip = {instance.status['source'] or '0.0.0.0'}"
+    if instance.router.group is not None:
+        yield f"Multicast address {instance.router.group}"
+
+
+def _settings(instance: Instance) -> Lines:
+    block, router, status = instance.block, instance.router, instance.status
+    yield f"Gratuitous ARP delay = {router.garp_delay:g}"
+    yield f"Gratuitous ARP repeat = {router.garp_repeat}"
+    yield f"Gratuitous ARP refresh = {router.garp_refresh:g}"
+    yield f"Gratuitous ARP refresh repeat = {router.garp_refresh_repeat}"
+    yield f"Gratuitous ARP lower priority delay = {router.garp_lower_prio_delay:g}"
+    yield f"Gratuitous ARP lower priority repeat = {router.garp_lower_prio_repeat}"
+    yield f"Down timer adverts = {router.down_timer_adverts}"
+    for word, sends in (
+        ("lower", not router.lower_prio_no_advert),
+        ("higher", router.higher_prio_send_advert),
+    ):
+        yield f"Send advert after receive {word} priority advert = {_words(sends, 'true', 'false')}"
+    yield f"Virtual Router ID = {router.virtual_router_id}"
+    yield f"Priority = {router.priority}"
+    yield f"Effective priority = {status['effective_priority']}"
+    yield f"Total priority = {status['total_priority']}"
+    interval = router.advert_interval
+    yield "Advert interval = " + (
+        f"{interval:g} sec" if router.version == 2 else f"{interval * 1000:g} milli-sec"
+    )
+    yield f"Accept = {_words(block.accept, 'enabled', 'disabled')}"
+    yield f"Preempt = {_words(router.preempt, 'enabled', 'disabled')}"
+    if router.preempt_delay:
+        yield f"Preempt delay = {router.preempt_delay:g} secs"
+    yield f"Promote_secondaries = {_words(block.promote_secondaries, 'enabled', 'disabled')}"
+    if router.version == 2:
+        yield f"Authentication type = {AUTHENTICATION[router.authentication]}"
+    if block.hmac is not None:
+        yield "Authentication extension = HMAC-SHA256-128"
+
+
+def _holdings(instance: Instance) -> Lines:
+    block, router = instance.block, instance.router
+    addresses, excluded = instance.addresses()
+    yield from _titled(f"Virtual IP ({len(addresses)}):", addresses, "  ")
+    yield from _titled("Virtual IP Excluded :", excluded, "  ")
+    if router.peers:
+        yield f"Unicast TTL = {255 if router.ttl is None else router.ttl}"
+        yield f"Check unicast src : {_words(router.checks_source, 'yes', 'no')}"
+        peers = (f"{peer.address} min_ttl {peer.min_ttl} max_ttl {peer.max_ttl}" for peer in router.peers)
+        yield from _titled("Unicast Peer :", peers, "  ")
+        compatibility = {None: "no", True: "config", False: "never"}[router.old_unicast_checksum]
+        yield f"Unicast checksum compatibility = {compatibility}"
+    yield from _titled("Virtual Routes :", map(route_text, block.virtual_routes), "  ")
+    yield from _titled("Virtual Rules :", (rule.text for rule in block.virtual_rules), "  ")
+
+
+def _groups(state: State, every: list[Instance]) -> Lines:
+    for group in state.settings.groups:
+        members = [each.status for each in every if each.router.name in group.members]
+        faults, waiting = (sum(bool(each[key]) for each in members) for key in ("faults", "awaited"))
+        yield f" VRRP Sync Group = {group.name}, {state.dump.status.groups.get(group.name, 'INIT')}"
+        yield f"   Num member fault {faults}, num member init {waiting}"
+        yield from _titled("   VRRP member instances :", group.members)
+        defs, own = state.config.global_defs, state.config.vrrp_groups[group.name].smtp_alert
+        sends_mail = first_set(own, defs.smtp_alert_vrrp, defs.smtp_alert, False)
+        yield f"   Using smtp notification = {_words(sends_mail, 'yes', 'no')}"
+
+
+def _users(every: list[Instance], kind: str, name: str) -> Lines:
+    users = (
+        f"{each.router.name}, weight {tracked.weight}"
+        for each in every
+        for tracked in each.tracked(kind)
+        if tracked.name == name
+    )
+    return _titled("   Tracking instances :", users)
+
+
+def _scripts(state: State, every: list[Instance]) -> Lines:
+    for name, script in state.config.vrrp_scripts.items():
+        yield f" VRRP Script = {name}"
+        yield f"   Command = {quoted(script.script)}"
+        yield f"   Interval = {script.interval:g} sec"
+        yield f"   Timeout = {script.timeout or 0:g} sec"
+        yield f"   Weight = {script.weight}{_words(script.reverse, ' reverse', '')}"
+        yield f"   Rise = {script.rise}"
+        yield f"   Fall = {script.fall}"
+        yield f"   Status = {SCRIPT_STATUS[state.values.get(('script', name))]}"
+        yield from _users(every, "script", name)
+        yield f"   State = {_words(name in state.running, 'running', 'idle')}"
+
+
+def _files(state: State, every: list[Instance]) -> Lines:
+    for name, file in state.config.track_files.items():
+        if ("file", name) in state.values:
+            yield f" Track file = {name}"
+            yield f"   File = {file.path}"
+            yield f"   Status = {state.values['file', name]}"
+            yield f"   Weight = {file.weight}{_words(file.reverse, ' reverse', '')}"
+            yield from _users(every, "file", name)
+
+
+def _processes(state: State, every: list[Instance]) -> Lines:
+    for name, process in state.config.vrrp_processes.items():
+        yield f" VRRP Track process = {name}"
+        yield f"   Process = {process.process}"
+        yield f"   Min processes = {process.quorum}"
+        yield f"   Have quorum = {_words(state.values.get(('process', name)), 'true', 'false')}"
+        yield f"   Weight = {process.weight}{_words(process.reverse, ' reverse', '')}"
+        yield from _users(every, "process", name)
+
+
+def _links(state: State) -> Lines:
+    for link in state.dump.links:
+        yield f" Name = {link['name']}"
+        yield f"   index = {link['ifindex']}"
+        for version in (4, 6):
+            addresses = (each for each in link["addresses"] if (":" in each) == (version == 6))
+            yield f"   IPv{version} address = {next(addresses, '(none)')}"
+        yield f"   MAC = {link['hardware_address']}"
+        yield "   State = " + ", ".join(
+            _words(link["flags"] & bit, "", "not ") + word for bit, word in LINK_FLAGS.items()
+        )
+        yield f"   MTU = {link['mtu']}"
