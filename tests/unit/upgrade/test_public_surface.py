@@ -92,4 +92,7 @@ def test_a_name_that_does_not_work_counts_as_lost(name, present):
 def test_a_webhook_can_select_each_kind_of_event(present):
     kinds = {name.removeprefix("event ") for name in present if name.startswith("event ")}
     kinds |= {*(kind.value for kind in MismatchKind), *(f"uplink_{state.value}" for state in UplinkState)}
+    kinds |= {"session_up", "session_down"}
     assert kinds - {"check_reported"} == set(EVENT_KINDS), "update keepalive_py/config/event_kinds.py"
+    page = (declared.PACKAGE.parent / "docs/reference-api.md").read_text()
+    assert [kind for kind in EVENT_KINDS if f"`{kind}`" not in page] == []
