@@ -48,12 +48,13 @@ Steps = dict[str, dict[str, Any]]
 
 def readme_blocks() -> list[str]:
     """Return the commands of each indented block of README.md."""
-    blocks = re.findall(r"(?m)(?:^    .*\n)+", (ROOT / "README.md").read_text())
+    text = re.sub(r"(?s)```.*?```", "", (ROOT / "README.md").read_text())
+    blocks = re.findall(r"(?m)(?:^    .*\n)+", text)
     return [block.replace("\n    ", "\n").strip() for block in blocks]
 
 
-# Each has a test. The first line of BUILD builds the package.
-DEMO, BUILD, CONFIGURE, PREPARE, START, REAL_SERVER, REPLACE = readme_blocks()
+# Each has a test, and .ci/run runs TEST. The first line of BUILD builds the package.
+DEMO, TEST, BUILD, CONFIGURE, PREPARE, START, REAL_SERVER, REPLACE = readme_blocks()
 
 
 @pytest.fixture(scope="module")

@@ -378,7 +378,9 @@ class BgpAnnouncer:
         unit="s",
         doc="Time until an address that the routing daemon does not export is reported.",
     )
-    poll: float = keyword("poll", Seconds(0.1, 600), default=5.0, unit="s", doc="Interval of these queries.")
+    poll: float = keyword(
+        "poll", Seconds(0.1, 600), default=5.0, unit="s", doc="Interval of queries to the routing daemon."
+    )
     uplinks: tuple[UplinkConfig, ...] = keyword(
         "uplink",
         BlockOf(UplinkConfig, head=Word()),

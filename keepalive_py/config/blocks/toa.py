@@ -272,7 +272,7 @@ class ToaInsert:
         "option_kind_ipv6",
         OptionKind,
         default=0,
-        doc="The same for IPv6 clients, if it differs: 253 for modules of Alibaba's kernel.",
+        doc="Kind of the option for IPv6 clients, if it differs: 253 for modules of Alibaba's kernel.",
     )
     mtu: int = keyword(
         "mtu",

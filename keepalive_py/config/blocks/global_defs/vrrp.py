@@ -121,7 +121,7 @@ class VrrpSettings:
     )
     vrrp_delay_after_boot: float = keyword(
         "vrrp_delay_after_boot", Seconds(0, 4294), default=0.0, unit="s", on_missing=OnMissingValue.QUIET,
-        doc="The same, only if the host has just booted.",
+        doc="Delay the start of VRRP, only if the host has just booted.",
     )  # fmt: skip
     vrrp_notify_priority_changes: bool = keyword(
         "vrrp_notify_priority_changes", Switch(), default=False, doc="Default of notify_priority_changes."
@@ -156,9 +156,11 @@ class VrrpSettings:
         "vrrp_priority", Integer(-20, 19, lenient=True), doc="Nice value of the VRRP process.", **UNSET_ERROR
     )
     vrrp_rt_priority: int | None = keyword(
-        "vrrp_rt_priority", Integer(1, 99, clamp=True), doc="Its realtime priority.", **UNSET_ERROR
+        "vrrp_rt_priority", Integer(1, 99, clamp=True), doc="Realtime priority of VRRP.", **UNSET_ERROR
     )
-    vrrp_no_swap: bool = keyword("vrrp_no_swap", Flag(), default=False, doc="Lock it in memory.")
+    vrrp_no_swap: bool = keyword(
+        "vrrp_no_swap", Flag(), default=False, doc="Lock the VRRP process in memory."
+    )
     vrrp_cpu_affinity: tuple[int, ...] = keyword(
         "vrrp_cpu_affinity", Cpus(), default=(), doc="CPUs to run on.", **ERROR
     )
@@ -166,5 +168,5 @@ class VrrpSettings:
         "vrrp_process_name",
         OptionalWord("", 15),
         default=None,
-        doc="Its name.",
+        doc="Name of the VRRP process.",
     )
