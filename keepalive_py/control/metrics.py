@@ -358,7 +358,8 @@ def server_metrics(out: Exposition, server: Json, labels: str) -> None:
         out.add("server_override", 1, f"{labels},{labelled(action=server['override']['action'])}")
     if server["counters"] is not None:
         for name in GAUGES:
-            out.add(f"server_{name}", server["counters"][name], labels)
+            if server["counters"][name] is not None:
+                out.add(f"server_{name}", server["counters"][name], labels)
         counter_metrics(out, "server", server["counters"], labels)
     for index, check in enumerate(server["checks"]):
         mine = f"{labels},{check_labels(check['kind'], index)}"

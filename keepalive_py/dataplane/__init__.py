@@ -7,7 +7,7 @@
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
-| `dpvs` | DPVS, over the HTTP API of its agent; only if configured |
+| `dpvs`, `dpvs_client`, `dpvs_reader`, `dpvs_addresses` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
 | `writer`, `drift` | the task that changes the table, and changes by other programs |
@@ -30,6 +30,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import nftables
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
@@ -78,9 +79,11 @@ def _dpvs(agent: DpvsAgent | None) -> Dataplane:
 
 
 def agent_of(config: Config) -> DpvsAgent | None:
-    """Return the last `dpvs { }` of a configuration."""
+    """Return the last `dpvs { }` of a configuration. With VRRP it has `manual_vips`: DPVS would answer ARP
+    for the virtual addresses on the backup too."""
     blocks = config.extensions.get("dpvs", ())
-    return next((block for block in reversed(blocks) if isinstance(block, DpvsAgent)), None)
+    agent = next((block for block in reversed(blocks) if isinstance(block, DpvsAgent)), None)
+    return replace(agent, manual_vips=True) if agent and config.vrrp_instances else agent
 
 
 async def choose(

@@ -50,8 +50,11 @@ class Counters:
 
 @dataclass(frozen=True, slots=True)
 class ServiceCounters:
+    """Without `knows_open_connections` the active, inactive and persistent connections mean nothing."""
+
     service: Counters
     destinations: Mapping[Endpoint, Counters] = field(default_factory=dict)
+    knows_open_connections: bool = True
 
 
 class Dataplane(Protocol):

@@ -10,7 +10,8 @@ Standards: tools/dpvs-agent/dpvs-agent-api.yaml of iqiyi/dpvs (base path /v2).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from keepalive_py.config.model import Forwarding, SchedulerFlag, Tunnel
 from keepalive_py.dataclasses import dataclass
@@ -33,15 +34,20 @@ from keepalive_py.plan.table import Destination, Service, ServiceKey, ServiceOpt
 Json = dict[str, Any]
 
 SERVICES: Final = "/v2/vs"
-MAX_WEIGHT: Final = 65535
+# Without `healthcheck` the agent answers from its own copy of the table.
+TABLE: Final = f"{SERVICES}?healthcheck=true&stats=true"
+FIRST_DEVICE: Final = "dpdk0"
+MAX_WEIGHT: Final = 32767  # the agent takes 16 bits, and DPVS reads them with a sign
 MAX_UINT32: Final = 0xFFFFFFFF
 SCHEDULERS: Final = ("rr", "wrr", "wlc", "conhash")
 MODES: Final = {
     Forwarding.FNAT: "FNAT", Forwarding.NAT: "NAT", Forwarding.DR: "DR", Forwarding.TUN: "TUNNEL",
 }  # fmt: skip
-METHODS: Final = {mode: method for method, mode in MODES.items()}
+METHODS: Final = {"MASQ": Forwarding.NAT} | {mode: method for method, mode in MODES.items()}
 PROXY_NUMBERS: Final = {1: "v1", 2: "v2", 17: "v1-insecure", 18: "v2-insecure"}
 HOST_NETMASK: Final = {Family.INET: MAX_UINT32, Family.INET6: 128}
+# Options that dpvs-agent 1.10.2 takes and never lists, with their names in an answer.
+UNTOLD: Final = {"proxy_protocol": "ProxyProto", "bps": "Bps", "limit_proportion": "LimitProportion"}
 MAX_SERVERS: Final = 256  # of one request
 
 
@@ -55,7 +61,27 @@ class Request:
     steps: tuple[Step, ...]
 
 
+class DeviceAddress(NamedTuple):
+    """An address on a device of DPVS. A local address `has_ports`: a pool of source ports."""
+
+    device: str
+    address: Address
+    has_ports: bool = False
+
+    @property
+    def path(self) -> str:
+        return f"{device_path(self.device)}/addr" + ("?sapool=true" if self.has_ports else "")
+
+    @property
+    def body(self) -> Json:
+        return {"addr": f"{self.address}/{self.address.max_prefixlen}"}
+
+
 # ---------------------------------------------------------------- to the agent
+
+
+def device_path(device: str) -> str:
+    return f"/v2/device/{quote(device, safe='')}"
 
 
 def name_of(key: ServiceKey) -> str:
@@ -77,7 +103,7 @@ def request(step: Step, device: str = "") -> Request:
         case DeleteService():
             return Request("DELETE", path, None, (step,))
         case AddDestination(_, destination) | EditDestination(_, destination):
-            return Request("PUT", f"{path}/rs", {"Items": [server_body(destination, key.family)]}, (step,))
+            return Request("PUT", f"{path}/rs", {"Items": [server_body(destination)]}, (step,))
         case DeleteDestination(_, endpoint):
             body = {"ip": str(endpoint.address), "port": endpoint.port, "weight": 0}
             return Request("DELETE", f"{path}/rs", {"Items": [body]}, (step,))
@@ -143,12 +169,12 @@ def _check_expressible(service: Service) -> None:
         raise Inexpressible("DPVS's agent knows persistence of single clients only, not of networks")
 
 
-def server_body(destination: Destination, family: Family) -> Json:
+def server_body(destination: Destination) -> Json:
     """Encode a real server. Raises Inexpressible."""
     if not 0 <= destination.weight <= MAX_WEIGHT:
-        raise OutOfRange(f"DPVS's agent takes weights up to {MAX_WEIGHT}")
-    if destination.endpoint.family is not family:
-        raise OutOfRange("DPVS's agent takes real servers of the service's family only")
+        raise OutOfRange(f"DPVS takes weights up to {MAX_WEIGHT}")
+    if destination.endpoint.family is Family.INET6:
+        raise Inexpressible("DPVS's agent lists IPv6 real servers without address, so they cannot be managed")
     if destination.u_threshold or destination.l_threshold:
         raise Inexpressible("DPVS's agent has no uthreshold and lthreshold")
     if destination.forwarding is Forwarding.TUN and destination.tunnel != Tunnel():
@@ -162,8 +188,8 @@ def server_body(destination: Destination, family: Family) -> Json:
 
 
 def local_body(address: Address, family: Family, interface: str) -> Json:
-    if Endpoint(address, 0).family is not family:
-        raise OutOfRange("a local address must be of the service's family")
+    if address.version == 6 and family is Family.INET:
+        raise OutOfRange("an IPv4 service needs IPv4 local addresses")
     if not interface:
         raise Inexpressible("DPVS must know the device of a local address: `device` in dpvs { }")
     return {"addr": str(address), "device": interface}
@@ -182,6 +208,12 @@ def items(document: object) -> list[Json]:
     if not isinstance(entries, list):
         raise WireError("DPVS's agent: a list was expected")
     return [entry for entry in entries if isinstance(entry, dict)]
+
+
+def count_null_items(document: object) -> int:
+    """Return how many objects the agent could not read. Raises WireError."""
+    readable = len(items(document))
+    return len(document.get("Items") or []) - readable if isinstance(document, dict) else 0
 
 
 def read_service(data: Json) -> Service:
@@ -214,23 +246,39 @@ def _options(data: Json) -> ServiceOptions:
     )
 
 
+def untold_options(data: Json) -> list[str]:
+    """Return the names of the ServiceOptions about which a service's JSON says nothing."""
+    return [option for option, name in UNTOLD.items() if name not in data]
+
+
 def read_servers(data: Json) -> Iterator[Destination]:
-    """Yield the real servers of a service in the agent's order. Raises WireError, Foreign."""
-    for entry in items(data.get("RSs")):
+    """Yield the real servers of a service, the oldest first. Raises WireError, Foreign."""
+    return (server for server, _ in read_servers_with_stats(data))
+
+
+def read_servers_with_stats(data: Json) -> Iterator[tuple[Destination, Json | None]]:
+    """Yield the same with their statistics. Servers that are listed without address are left out."""
+    for entry in reversed(items(data.get("RSs"))):
         try:
             spec = entry["Spec"]
             if spec["mode"] not in METHODS:
                 raise Foreign(f"a real server by {spec['mode']}")
-            yield _server(spec)
+            if "ip" in spec:
+                yield _server(spec), entry.get("Stats")
         except (KeyError, TypeError, ValueError) as error:
             raise WireError(f"DPVS's agent: not a real server: {error!r}") from None
+
+
+def has_unnamed_servers(data: Json) -> bool:
+    """Return whether a service that `read_servers` accepts has servers without address: those with IPv6."""
+    return any("ip" not in entry["Spec"] for entry in items(data.get("RSs")))
 
 
 def _server(spec: Json) -> Destination:
     return Destination(
         endpoint=Endpoint(parse_address(spec["ip"]), int(spec["port"])),
         forwarding=METHODS[spec["mode"]],
-        weight=int(spec["weight"]),
+        weight=0 if spec.get("inhibited") else int(spec["weight"]),  # writing the server clears it
     )
 
 

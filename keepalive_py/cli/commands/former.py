@@ -56,7 +56,8 @@ def tree_lines(service: dict[str, Any], paint: Colorizer) -> Iterator[str]:
     for server in service["real_servers"]:
         branch = "└─" if server is service["real_servers"][-1] else "├─"
         colour, state = describe.server_state(server)
-        active = (server["counters"] or {}).get("active_connections", "-")
+        active = (server["counters"] or {}).get("active_connections")
+        active = "-" if active is None else active
         weight = "-" if server["effective_weight"] is None else server["effective_weight"]
         head = f"  {branch} {server['server']:<28} {paint(colour, f'{state:<8}')}"
         yield f"{head}  weight {weight:<4} active {active:<5} {describe.state_reason(server)}".rstrip()

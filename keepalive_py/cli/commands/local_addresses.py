@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
+from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.port_usage import (
@@ -45,6 +46,7 @@ def _percent(text: str) -> float:
 
 def run(args: argparse.Namespace) -> int:
     """Return 2 if an address reaches the threshold."""
+    note_dpvs("`dpip addr show -s`")
     usage = run_in(args.namespace, lambda: address_usage(kernel.read()))
     errors = parse_conntrack_failures(run_in(args.namespace, kernel.conntrack_statistics))
     if args.json:

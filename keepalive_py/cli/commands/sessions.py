@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.commands import MIN_WATCH_INTERVAL, Command, namespace_argument, watch_argument
+from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.cli.output import clear_screen
 from keepalive_py.net import Protocol
 from keepalive_py.sessions import kernel
@@ -88,6 +89,7 @@ def _positive(text: str) -> int:
 
 
 def run(args: argparse.Namespace) -> int:
+    note_dpvs("its `ipvsadm -lnc`")
     show = _show_json if args.json else _show_text
     for turn in itertools.count() if args.watch else range(1):
         if turn:

@@ -1,4 +1,4 @@
-"""`keepalive-ctl table`: the IPVS table of the kernel. No daemon is needed."""
+"""`keepalive-ctl table`: the IPVS table of the kernel, or the table of DPVS. No daemon is needed."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ import sys
 from collections.abc import Iterator
 
 from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
+from keepalive_py.cli.dpvs_note import note_dpvs
+from keepalive_py.config.blocks.dpvs import SCHEMES, DpvsAgent
 from keepalive_py.config.model import SchedulerFlag
-from keepalive_py.dataplane import choose, in_use
+from keepalive_py.dataplane import DPVS, choose, in_use
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.plan.table import Destination, ServiceEntry, ServiceKey, Table
 
@@ -20,10 +22,23 @@ NO_COUNTERS = Counters()
 def arguments(parser: argparse.ArgumentParser) -> None:
     json_argument(parser)
     namespace_argument(parser)
+    parser.add_argument(
+        "--agent", type=_agent, metavar="URL", help="show the table of DPVS, from the dpvs-agent at URL"
+    )
+    parser.add_argument("--device", default="", help="with --agent: name a device of DPVS (default dpdk0)")
+
+
+def _agent(text: str) -> str:
+    if not text.startswith(SCHEMES) or text in SCHEMES:
+        raise argparse.ArgumentTypeError(f"{text!r} is neither http://HOST:PORT nor unix:PATH")
+    return text.rstrip("/")
 
 
 def run(args: argparse.Namespace) -> int:
-    table, counters = asyncio.run(read(args.namespace))
+    agent = DpvsAgent(agent=args.agent, device=args.device) if args.agent else None
+    if agent is None:
+        note_dpvs("`keepalive-ctl table --agent URL`")
+    table, counters = asyncio.run(read(args.namespace, agent))
     if args.json:
         print_json([entry_as_json(entry, counters) for entry in in_order(table)])
     else:
@@ -32,9 +47,12 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-async def read(namespace: str | None) -> tuple[Table, AllCounters]:
+async def read(namespace: str | None, agent: DpvsAgent | None = None) -> tuple[Table, AllCounters]:
     dataplane = await choose(
-        in_use(namespace), namespace=namespace, warn=lambda text: print(text, file=sys.stderr)
+        DPVS if agent else in_use(namespace),
+        namespace=namespace,
+        agent=agent,
+        warn=lambda text: print(text, file=sys.stderr),
     )
     try:
         return await dataplane.read(), await dataplane.counters()
@@ -53,7 +71,7 @@ def lines(table: Table, counters: AllCounters) -> Iterator[str]:
         yield f"{entry.service.key!s:<48} {entry.service.scheduler:<10} {flags(entry)}".rstrip()
         known = counters.get(entry.service.key)
         for destination in entry.destinations.values():
-            yield destination_line(destination, counters_of(known, destination))
+            yield destination_line(destination, counters_of(known, destination), is_counted(known))
         for address in entry.local_addresses:
             yield f"  local address {address}"
 
@@ -75,11 +93,19 @@ def method(destination: Destination) -> str:
     return "LOCAL" if destination.local else destination.forwarding.value
 
 
-def destination_line(destination: Destination, counters: Counters) -> str:
+def destination_line(destination: Destination, counters: Counters, has_open: bool = True) -> str:
+    active, inactive = (
+        (counters.active_connections, counters.inactive_connections) if has_open else ("-", "-")
+    )
     return (
         f"  -> {destination.endpoint!s:<43} {method(destination):<8} {destination.weight:>6}"
-        f" {counters.active_connections:>8} {counters.inactive_connections:>8}"
+        f" {active:>8} {inactive:>8}"
     )
+
+
+def is_counted(known: ServiceCounters | None) -> bool:
+    """Return whether the dataplane reports open connections."""
+    return known is None or known.knows_open_connections
 
 
 def counters_of(known: ServiceCounters | None, destination: Destination) -> Counters:
@@ -88,6 +114,8 @@ def counters_of(known: ServiceCounters | None, destination: Destination) -> Coun
 
 def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, object]:
     service, known = entry.service, counters.get(entry.service.key)
+    kinds = () if is_counted(known) else ("active", "inactive", "persistent")
+    unknown = {f"{kind}_connections": None for kind in kinds}
     return {
         "service": str(service.key),
         "scheduler": service.scheduler,
@@ -102,7 +130,7 @@ def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, objec
                 "weight": destination.weight,
                 "upper_threshold": destination.u_threshold,
                 "lower_threshold": destination.l_threshold,
-                "counters": counters_as_json(counters_of(known, destination)),
+                "counters": counters_as_json(counters_of(known, destination)) | unknown,
             }
             for destination in entry.destinations.values()
         ],

@@ -7,7 +7,7 @@ from typing import Final
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, keyword
-from keepalive_py.config.schema.value_types import Interface, Seconds, only_word
+from keepalive_py.config.schema.value_types import Flag, Interface, Seconds, only_word
 from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["DEFAULT_AGENT", "DpvsAgent"]
@@ -33,9 +33,23 @@ class AgentAddress(Kind):
 class DpvsAgent:
     """Connect to the agent of DPVS, for `--dataplane dpvs`. Changes need a restart."""
 
-    agent: str = keyword("agent", AgentAddress(), default=DEFAULT_AGENT, doc="Address of dpvs-agent.")
+    agent: str = keyword(
+        "agent",
+        AgentAddress(),
+        default=DEFAULT_AGENT,
+        doc="Address of dpvs-agent. Set it: the agent has no fixed port.",
+    )
     device: str = keyword(
         "device", Interface(), default="", doc="DPVS device for local addresses without an interface."
     )
     timeout: float = keyword("timeout", Seconds(), default=5.0, unit="s", doc="Timeout of one request.")
+    vip_device: str = keyword(
+        "vip_device",
+        Interface(),
+        default="",
+        doc="DPVS device for virtual addresses; else `device` or dpdk0.",
+    )
+    manual_vips: bool = keyword(
+        "manual_vips", Flag(), default=False, doc="Add no virtual addresses to DPVS. Always so with VRRP."
+    )
     where: Span | None = field(default=None, compare=False)

@@ -106,9 +106,15 @@ class FullnatKeywords:
         since="ours",
         doc="Timeout of idle established connections. DPVS.",
     )
-    bps: int = keyword("bps", Integer(0, UINT32), default=0, since="ours", doc="Rate limit. DPVS.")
+    bps: int = keyword(
+        "bps", Integer(0, UINT32), default=0, since="ours", doc="Stored by DPVS 1.10.2, without effect."
+    )
     limit_proportion: int = keyword(
-        "limit_proportion", Integer(0, 100), default=0, since="ours", doc="Percent of bps. DPVS."
+        "limit_proportion",
+        Integer(0, 100),
+        default=0,
+        since="ours",
+        doc="Percent of the packets that pass; the others are dropped. 0: all pass. DPVS.",
     )
     proxy_protocol: str = keyword(
         "proxy_protocol",

@@ -66,5 +66,7 @@ def _of_server(
         own = counters[key].destinations.get(endpoint) if key in counters else None
         if own is None:
             return Remaining(None, f"the dataplane has no counters for {endpoint} of {key}")
+        if not counters[key].knows_open_connections:
+            return Remaining(None, f"{balancer.writer.dataplane.name} does not report open connections")
         count += own.active_connections + (0 if key.protocol in WITH_STATES else own.inactive_connections)
     return Remaining(count)

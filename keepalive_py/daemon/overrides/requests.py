@@ -108,6 +108,7 @@ class OverrideRequests:
         if counts:
             await self._count(context, overrides, counts)
         names = ("servers", *COUNTED)
+        is_known = all(each.knows_open_connections for each in context.counters.values())
         selected = [
             override
             for key, override in overrides.by_key.items()
@@ -119,6 +120,7 @@ class OverrideRequests:
             {
                 **override.as_json(),
                 **{name: counts[override.key][name] for name in names},
+                **({} if is_known else dict.fromkeys(COUNTED)),
                 "remaining": remaining.connections,
                 "obstacle": remaining.obstacle,
             }
@@ -161,7 +163,7 @@ class OverrideRequests:
                     continue
                 vs_slots = slots_of(service.vs, context) if vs_slots is None else vs_slots
                 counters = server_counters(server.rs, vs_slots, context) or {}
-                counts[override.key].update(servers=1, **{name: counters.get(name, 0) for name in COUNTED})
+                counts[override.key].update(servers=1, **{name: counters.get(name) or 0 for name in COUNTED})
             await time_slice.checkpoint()
 
     def _find_keys(self, service: str, server: str) -> list[Key]:

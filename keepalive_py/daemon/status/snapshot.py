@@ -50,8 +50,9 @@ AllCounters = Mapping[ServiceKey, ServiceCounters]
 
 NO_COUNTERS: Final[AllCounters] = MappingProxyType({})
 MAX_SLOTS: Final = 256  # IPVS services of one virtual server whose counters are added up
+OPEN_CONNECTIONS: Final = ("active_connections", "inactive_connections", "persistent_connections")
 COUNTER_NAMES: Final = (
-    "active_connections", "inactive_connections", "persistent_connections",
+    *OPEN_CONNECTIONS,
     "connections", "packets_in", "packets_out", "bytes_in", "bytes_out",
     "connection_rate", "packet_rate_in", "packet_rate_out", "byte_rate_in", "byte_rate_out",
 )  # fmt: skip
@@ -339,12 +340,15 @@ def service_counters(vs_slots: Iterable[Slot], context: SnapshotContext) -> Json
 def server_counters(rs: RealServer, vs_slots: Iterable[Slot], context: SnapshotContext) -> Json | None:
     """Return the sums over the IPVS services of its virtual server; None if it is in none of them."""
     counters: list[Counters] = []
+    is_known = True
     for slot in vs_slots:
         service = context.counters.get(slot.service.key)
         endpoint = place_in(slot, rs.endpoint, rs.forwarding)
         if service is not None and endpoint is not None and endpoint in service.destinations:
             counters.append(service.destinations[endpoint])
-    return add_up(counters)
+            is_known = service.knows_open_connections
+    total = add_up(counters)
+    return total if is_known or total is None else total | dict.fromkeys(OPEN_CONNECTIONS)
 
 
 def add_up(counters: Iterable[Counters]) -> Json | None:

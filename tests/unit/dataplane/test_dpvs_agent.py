@@ -80,15 +80,16 @@ def whole() -> Table:
             {
                 one.endpoint: one
                 for one in (RS, replace(RS, endpoint=endpoint("10.0.0.2"), weight=0), Destination(
-                    endpoint("10.0.0.3"), Forwarding.DR), Destination(endpoint("10.0.0.4"), Forwarding.TUN))
+                    endpoint("10.0.0.3"), Forwarding.DR), Destination(endpoint("10.0.0.4"), Forwarding.TUN),
+                    Destination(endpoint("10.0.0.5"), Forwarding.NAT))
             },
             (LOCAL, ip_address("10.0.0.201")),
             {LOCAL: "dpdk1"},
         ),
         KEY6: ServiceEntry(
             second,
-            {endpoint("2001:db8:1::1"): Destination(endpoint("2001:db8:1::1"), Forwarding.FNAT)},
-            (ip_address("2001:db8:2::1"),),
+            {RS.endpoint: RS},
+            (LOCAL, ip_address("2001:db8:2::1")),
         ),
     }  # fmt: skip
 
@@ -104,24 +105,30 @@ async def test_a_table_is_read_back_as_it_was_applied(plane: DpvsDataplane, agen
 async def test_a_table_is_taken_away_again(plane: DpvsDataplane, agent: Agent) -> None:
     await accept(plane, *diff(whole(), {}))
     await accept(plane, *diff({}, await plane.read()))
-    assert agent.services == {}
+    assert (agent.services, agent.addresses) == ({}, {})
 
 
-async def test_local_addresses_come_and_go(plane: DpvsDataplane) -> None:
+async def test_a_local_address_that_cannot_be_removed_blocks_nothing_else(
+    plane: DpvsDataplane, agent: Agent
+) -> None:
     before = whole()
-    after = {**before, KEY: replace(before[KEY], local_addresses=(ip_address("10.0.0.202"), LOCAL))}
+    after = {KEY: replace(before[KEY], local_addresses=(ip_address("10.0.0.202"), LOCAL))}
     await accept(plane, *diff(before, {}))
-    await accept(plane, *diff(after, await plane.read()))
-    assert await plane.read() == after
+    (refusal,) = await plane.apply(diff(after, await plane.read()))
+    assert str(refusal.step).startswith("delete local address 10.0.0.201")
+    assert "cannot remove a local address" in refusal.hint
+    assert list(agent.services) == ["192.0.2.1-80-tcp"]
+    assert list(agent.services["192.0.2.1-80-tcp"].local) == ["10.0.0.200", "10.0.0.201", "10.0.0.202"]
+    assert agent.forwards("192.0.2.1-80-tcp")
 
 
 async def test_many_servers_are_one_request(plane: DpvsDataplane, agent: Agent) -> None:
     servers = [replace(RS, endpoint=endpoint("10.0.0.1", port)) for port in range(1, 101)]
     await accept(plane, AddService(service()), *[AddDestination(KEY, one) for one in servers])
-    assert agent.count() == {"PUT -": 1, "PUT rs": 1}
+    assert agent.count() == {"PUT addr": 1, "PUT -": 1, "PUT rs": 1}
     await accept(plane, *[EditDestination(KEY, replace(one, weight=9)) for one in servers])
     await accept(plane, *[DeleteDestination(KEY, one.endpoint) for one in servers])
-    assert agent.count() == {"PUT -": 1, "PUT rs": 2, "DELETE rs": 1}
+    assert agent.count() == {"PUT addr": 1, "PUT -": 1, "PUT rs": 2, "DELETE rs": 1}
     assert await plane.read() == table((service(), []))
 
 
@@ -133,7 +140,7 @@ async def test_a_refusal_names_its_server_and_the_others_are_there(
     steps = [AddService(service()), *[AddDestination(KEY, one) for one in servers]]
     (refusal,) = await plane.apply(steps)
     assert refusal.step is steps[5]
-    assert (refusal.errno, "Invalid backend" in refusal.hint) == (errno.EINVAL, True)
+    assert (refusal.errno, "DPVS refused it" in refusal.hint) == (errno.EINVAL, True)
     assert await plane.read() == table((service(), servers[:4]))
 
 
@@ -144,7 +151,7 @@ async def test_steps_that_the_agent_cannot_express_are_refused_alone(
         AddService(service(marked(7))),
         AddService(service(scheduler="sh")),
         AddService(service(KEY6)),
-        AddDestination(KEY6, RS),
+        AddDestination(KEY6, replace(RS, weight=40000)),
     ]
     refusals = await plane.apply(steps)
     assert [refusal.step for refusal in refusals] == [steps[0], steps[1], steps[3]]
@@ -226,13 +233,15 @@ async def test_an_agent_without_dpvs_is_no_empty_table(plane: DpvsDataplane, age
     with pytest.raises(KernelError, match="is DPVS running"):
         await plane.read()
     (refusal,) = await plane.apply([AddService(service(KEY6))])
-    assert (refusal.errno, "DPVS does not answer" in refusal.hint) == (errno.EIO, True)
+    assert (refusal.errno, "is it running" in refusal.hint) == (errno.ENODEV, True)
+    assert len(await plane.apply([DeleteService(KEY)])) == 1
 
 
-async def test_counters_are_those_of_the_agent(plane: DpvsDataplane) -> None:
+async def test_counters_are_those_of_the_agent(plane: DpvsDataplane, agent: Agent) -> None:
+    agent.stats = {"Conns": 9, "InPkts": 7}
     await accept(plane, AddService(service()), AddDestination(KEY, RS))
     counted = (await plane.counters())[KEY]
-    assert counted.destinations[RS.endpoint].connections == RS.endpoint.port
+    assert counted.destinations[RS.endpoint].connections == 9
     assert counted.service.packets_in == 7
 
 

@@ -58,10 +58,10 @@ def test_a_service_that_the_agent_has_no_words_for_is_refused(wanted: Service) -
     [
         replace(RS, u_threshold=5),
         replace(RS, forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelType.GRE)),
-        replace(RS, weight=65536),
+        replace(RS, weight=32768),
         replace(RS, endpoint=endpoint("2001:db8:1::1")),
     ],
-    ids=["threshold", "gre", "weight", "family"],
+    ids=["threshold", "gre", "weight", "IPv6"],
 )
 def test_a_server_that_the_agent_has_no_words_for_is_refused(wanted: Destination) -> None:
     with pytest.raises(Inexpressible):
@@ -86,7 +86,7 @@ def test_neighbours_of_one_service_are_one_request() -> None:
     servers = [replace(RS, endpoint=endpoint(f"10.0.0.{i}")) for i in range(1, 4)]
     steps = [
         *[AddDestination(KEY, one) for one in servers],
-        AddDestination(KEY6, replace(RS, endpoint=endpoint("2001:db8:1::1"))),
+        AddDestination(KEY6, RS),
         DeleteDestination(KEY, servers[0].endpoint),
         DeleteDestination(KEY, servers[1].endpoint),
     ]

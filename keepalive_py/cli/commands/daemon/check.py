@@ -86,7 +86,7 @@ def pool_lines(server: Row) -> Iterator[str]:
         until = f" until {timestamp(override['expires_at'])}" if override["expires_at"] else ""
         reason = override["reason"] or "no reason given"
         yield f"override: {override_action(override)} by {override['by']}{until}, {reason}"
-    if counters := server["counters"]:
+    if (counters := server["counters"]) and counters["active_connections"] is not None:
         active, inactive = counters["active_connections"], counters["inactive_connections"]
         yield f"{active} active, {inactive} inactive connections"
 

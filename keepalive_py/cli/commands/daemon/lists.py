@@ -123,13 +123,13 @@ def service_cells(row: Row) -> Sequence[Cell]:
         row["forwarding"],
         str(row["alive_weight"]),
         str(row["quorum"]),
-        str(sum(active)) if active else "-",
+        str(sum(active)) if active and None not in active else "-",
         str(counters.get("connections", "-")),
     )
 
 
 def server_cells(row: Row) -> Sequence[Cell]:
-    counters = row["counters"] or {}
+    counters = {name: value for name, value in (row["counters"] or {}).items() if value is not None}
     return (
         row["server"],
         row["service"],

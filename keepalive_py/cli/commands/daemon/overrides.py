@@ -258,12 +258,13 @@ def show_all(client: Client, args: argparse.Namespace) -> int:
 
 def cells(override: Row) -> list[Cell]:
     left = seconds_left(override)
+    numbers = map(override.get, ("servers", "active_connections", "inactive_connections"))
     return [
         override_target(override),
         ("yellow", override_action(override)),
         override["by"],
         "-" if left is None else format_duration(left),
-        *(str(override.get(name, "-")) for name in ("servers", "active_connections", "inactive_connections")),
+        *("-" if number is None else str(number) for number in numbers),
         override["reason"],
     ]
 

@@ -1,0 +1,65 @@
+"""The addresses that services need on the devices of DPVS.
+
+DPVS forwards only if a device has the virtual address, and each local address with a pool of ports. The agent
+cannot list them, but adding one twice does no harm.
+"""
+
+from __future__ import annotations
+
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.dataplane.dpvs_client import AgentClient
+from keepalive_py.plan.steps import AddLocalAddress, AddService, EditService, Step
+from keepalive_py.plan.table import ServiceEntry, Table
+from keepalive_py.wire import dpvs as wire
+from keepalive_py.wire.dpvs import DeviceAddress
+
+__all__ = ["DeviceAddresses"]
+
+
+class DeviceAddresses:
+    """The methods raise KernelError if the agent does not answer."""
+
+    def __init__(self, client: AgentClient, agent: DpvsAgent) -> None:
+        self._client = client
+        self._device = agent.device or wire.FIRST_DEVICE
+        self._vip_device = None if agent.manual_vips else agent.vip_device or self._device
+        self._ours: set[DeviceAddress] = set()
+        self._confirmed: set[DeviceAddress] = set()
+
+    def doubt(self) -> None:
+        """Add each address again when a step needs it: DPVS may have restarted."""
+        self._confirmed.clear()
+
+    async def provide(self, step: Step, present: ServiceEntry | None) -> str:
+        """Add what `step` needs, and return why that failed, or "". `present` is its service in the table."""
+        for each in self._needed(step, present):
+            if each in self._confirmed:
+                continue
+            if not (await self._client.send("PUT", each.path, each.body)).ok:
+                return f"DPVS did not add {each.address} to {each.device}: is it running, with this device?"
+            self._ours.add(each)
+            self._confirmed.add(each)
+        return ""
+
+    async def remove_unused(self, table: Table) -> None:
+        """Remove our addresses that no service of `table` has. One that DPVS keeps is tried the next time."""
+        used = {key.endpoint.address for key in table if key.endpoint}
+        used.update(address for entry in table.values() for address in entry.local_addresses)
+        for each in [each for each in self._ours if each.address not in used]:
+            self._confirmed.discard(each)
+            if (await self._client.send("DELETE", each.path, each.body)).ok:
+                self._ours.discard(each)
+
+    def _needed(self, step: Step, present: ServiceEntry | None) -> list[DeviceAddress]:
+        if isinstance(step, AddLocalAddress):
+            return [DeviceAddress(step.interface or self._device, step.address, has_ports=True)]
+        if not isinstance(step, AddService | EditService):
+            return []
+        entry = present or ServiceEntry(step.service)
+        needed = [
+            DeviceAddress(entry.interfaces.get(address) or self._device, address, has_ports=True)
+            for address in entry.local_addresses
+        ]
+        if self._vip_device and step.service.key.endpoint:
+            needed.append(DeviceAddress(self._vip_device, step.service.key.endpoint.address))
+        return needed

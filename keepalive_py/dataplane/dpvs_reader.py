@@ -1,0 +1,139 @@
+"""The table of DPVS: what its agent tells, completed with what was written.
+
+The agent does not tell `proxy_protocol`, `bps` and `limit_proportion`. A service that this process has not
+written is read with the PROXY protocol `UNKNOWN`, so it differs from every desired one and is written once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Sequence
+from typing import Final
+
+from keepalive_py.config.model import Forwarding
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.dpvs_client import AgentClient
+from keepalive_py.dataplane.interface import Counters, ServiceCounters
+from keepalive_py.errors import KernelError, WireError
+from keepalive_py.kernel.codecs.ipvs import Foreign
+from keepalive_py.plan.apply import apply
+from keepalive_py.plan.steps import AddLocalAddress, AddService, DeleteService, EditService, Step
+from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey, Table
+from keepalive_py.wire import dpvs as wire
+from keepalive_py.wire.dpvs import Json
+
+__all__ = ["UNKNOWN", "DpvsTable"]
+
+UNKNOWN: Final = "unknown"
+
+
+class DpvsTable:
+    """`entries` is the last reading with the steps since, `written` the services as they were last sent,
+    `with_unnamed` the services that have IPv6 real servers. Calls must not interleave."""
+
+    def __init__(self, client: AgentClient) -> None:
+        self._client = client
+        self.entries: Table = {}
+        self.written: dict[ServiceKey, Service] = {}
+        self.with_unnamed: set[ServiceKey] = set()
+        self._strangers = 0  # unreadable services that were never seen
+
+    async def read(self) -> Table:
+        """Raises KernelError, WireError."""
+        listed, unreadable = await self._list()
+        table: Table = {}
+        for key, (entry, item) in listed.items():
+            table[key] = await self._with_local(replace(entry, service=self._completed(entry.service, item)))
+        # A service that the agent could not read is listed as null. It is taken to be as it was.
+        missing = [key for key in self.entries if key not in table]
+        kept = missing if len(missing) <= unreadable - self._strangers else []
+        self._strangers = unreadable - len(kept)
+        table.update((key, self.entries[key]) for key in kept)
+        self.entries = table
+        self.written = {key: service for key, service in self.written.items() if key in table}
+        self.with_unnamed = {key for key, (_, item) in listed.items() if wire.has_unnamed_servers(item)}
+        return dict(table)
+
+    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+        listed, _ = await self._list()
+        return {key: _counters(item) for key, (_, item) in listed.items()}
+
+    def record(self, key: ServiceKey, steps: Sequence[Step]) -> None:
+        """Take note of steps on one service that DPVS accepted."""
+        entry = self.entries.get(key)
+        match steps[0]:
+            case AddService(service) | EditService(service):
+                self.written[key] = service
+                self.entries[key] = replace(entry, service=service) if entry else ServiceEntry(service)
+            case DeleteService():
+                self.entries.pop(key, None)
+                self.written.pop(key, None)
+                self.with_unnamed.discard(key)
+            case AddLocalAddress(_, address, interface) if entry:
+                local, interfaces = (
+                    (*entry.local_addresses, address),
+                    {**entry.interfaces, address: interface},
+                )
+                self.entries[key] = replace(entry, local_addresses=local, interfaces=interfaces)
+            case _ if entry:
+                with contextlib.suppress(KeyError):  # changed by another program: the next reading shows it
+                    self.entries.update(apply(steps, {key: entry}))
+
+    async def _list(self) -> tuple[dict[ServiceKey, tuple[ServiceEntry, Json]], int]:
+        """Return the services that can be ours with their JSON, and the number of unreadable ones."""
+        document = await self._client.table()
+        listed, unreadable = {}, wire.count_null_items(document)
+        for item in wire.items(document):
+            try:
+                service = wire.read_service(item)
+                servers = {server.endpoint: server for server in wire.read_servers(item)}
+                listed[service.key] = ServiceEntry(service, servers), item
+            except Foreign:
+                continue
+            except WireError:
+                unreadable += 1
+        return listed, unreadable
+
+    def _completed(self, service: Service, item: Json) -> Service:
+        written = self.written.get(service.key)
+        if written is None:
+            return replace(service, options=replace(service.options, proxy_protocol=UNKNOWN))
+        untold = {name: getattr(written.options, name) for name in wire.untold_options(item)}
+        return replace(service, options=replace(service.options, **untold))
+
+    async def _with_local(self, entry: ServiceEntry) -> ServiceEntry:
+        key = entry.service.key
+        had_some = key in self.entries and bool(self.entries[key].local_addresses)
+        methods = {server.forwarding for server in entry.destinations.values()}
+        if methods and Forwarding.FNAT not in methods and not had_some:
+            return entry
+        path = f"{wire.SERVICES}/{wire.name_of(key)}/laddr"
+        document = await self._client.get(path)
+        if document is None and had_some:  # 404 means none, and also that DPVS did not answer
+            document = await self._client.get(path)
+            if document is None and await self._client.is_dead():
+                raise KernelError(f"read {path} of DPVS", errno.EIO, "is DPVS running?")
+        local = wire.read_local(document)
+        return replace(entry, local_addresses=tuple(local), interfaces=local)
+
+
+def _counters(item: Json) -> ServiceCounters:
+    servers = {server.endpoint: _traffic(stats) for server, stats in wire.read_servers_with_stats(item)}
+    return ServiceCounters(_traffic(item.get("Stats")), servers, knows_open_connections=False)
+
+
+def _traffic(stats: Json | None) -> Counters:
+    numbers = stats or {}
+    return Counters(
+        connections=int(numbers.get("Conns", 0)),
+        packets_in=int(numbers.get("InPkts", 0)),
+        packets_out=int(numbers.get("OutPkts", 0)),
+        bytes_in=int(numbers.get("InBytes", 0)),
+        bytes_out=int(numbers.get("OutBytes", 0)),
+        connection_rate=int(numbers.get("Cps", 0)),
+        packet_rate_in=int(numbers.get("InPps", 0)),
+        packet_rate_out=int(numbers.get("OutPps", 0)),
+        byte_rate_in=int(numbers.get("InBps", 0)),
+        byte_rate_out=int(numbers.get("OutBps", 0)),
+    )
