@@ -7,11 +7,11 @@ import sys
 
 from keepalive_py import __version__
 from keepalive_py.system import identity
+from keepalive_py.system.identity import COMPATIBLE
 
 __all__ = ["NAME", "running_on", "title", "version_text"]
 
 NAME = f"Keepalive_py v{__version__}"
-COMPATIBLE = "Keepalived v2.2.7 (01/16,2022)"  # the release that the tests compare with
 FEATURES = "NFTABLES LVS REGEX VRRP VRRP_AUTH VRRP_VMAC JSON BFD INIT=systemd SYSTEMD_NOTIFY"
 
 

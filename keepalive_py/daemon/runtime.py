@@ -27,6 +27,7 @@ from keepalive_py.control.service import ControlService
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components, create_components
 from keepalive_py.daemon.control_backend import ControlBackend, config_source
+from keepalive_py.daemon.on_demand import Snmp
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -166,17 +167,19 @@ class DaemonRuntime:
         )
         backend.config_source = config_source(self.options)
         backend.webhooks = control.webhooks.status
+        context = SnapshotContext(balancer, components, self.started_at)
         components.add(
             *create_components(
                 balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
             ),
             BalancerProblems(balancer, self.reloader, components),
+            Snmp(context, self.options),
             watch,
             StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.
             control,
         )
-        self.dump_files = DumpFiles(SnapshotContext(balancer, components, self.started_at), self.paths)
+        self.dump_files = DumpFiles(context, self.paths)
 
     async def open_dataplane(self) -> Dataplane:
         config = self.running.config

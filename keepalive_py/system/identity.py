@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 __all__ = [
+    "COMPATIBLE",
     "KEEPALIVED",
     "OUR_SIGNAL",
     "SENDER",
@@ -23,6 +24,7 @@ __all__ = [
     "syslog_part",
 ]
 
+COMPATIBLE: Final = "Keepalived v2.2.7 (01/16,2022)"  # the release that the tests compare with
 KEEPALIVED: Final = "keepalived"
 OUR_SIGNAL: Final = signal.SIGRTMIN + 10
 SENDER: Final = "_sender"  # a field of a log line: the title and the pid of the worker that sent it

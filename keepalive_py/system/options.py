@@ -51,6 +51,8 @@ class Options:
     control: str | None = None  # ours: the control socket's path, "none" for none; None: the usual one
     control_group: str | None = None  # ours: a group whose members may read from that socket
     probe_engine: str = "auto"  # ours: auto, io_uring, epoll
+    snmp: bool = False  # -x: all MIBs
+    snmp_socket: str | None = None
     # IPVS table
     dataplane: str = "auto"  # ours: auto, ipvs, memory, dpvs
     keep_table: bool = False  # -I

@@ -71,6 +71,7 @@ class VrrpComponent(Component):
         options: VrrpOptions,
         node: Node,
     ) -> None:
+        self.observers: list[Callable[[object], None]] = []  # get each message of the process
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier, log.warning)
@@ -116,6 +117,14 @@ class VrrpComponent(Component):
             self._worker.send(self._scripts)
             if config.global_defs.fifo_write_vrrp_states_on_reload:
                 self._notifications.repeat_states(self._instances)
+
+    def adjust(self, name: str, **changes: Any) -> None:
+        """Change fields of the RouterSettings of an instance until the next reload."""
+        routers = (replace(each, **changes) if each.name == name else each for each in self._settings.routers)
+        self._settings = replace(self._settings, routers=tuple(routers))
+        if self._worker is not None:
+            values = self._trackers.values
+            self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
 
     def _rename(self, former: Mapping[str, str]) -> None:
         """Follow instances whose name has changed. They keep their state."""
@@ -307,6 +316,9 @@ class VrrpComponent(Component):
             self._instances, self._groups = dict(message.instances), message.groups
             if is_first and self._instances:
                 self._node.on_change()
+        for observer in self.observers:
+            with log.guard("an observer of VRRP"):
+                observer(message)
 
     def _on_state(self, change: messages.StateChanged) -> None:
         name, state = change.instance, change.state

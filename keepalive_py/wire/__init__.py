@@ -14,6 +14,7 @@ exception. Tests check this, and that encoded values are decoded unchanged.
 | `tcp` | segments, and a client that sends its own options | RFC 9293 |
 | `toa` | the address of a client in a TCP option | |
 | `dpvs` | services and real servers for the agent of DPVS | |
+| `agentx` | the messages of an SNMP subagent | RFC 2741 |
 | `padding` | the payload of probes that have none of their own | |
 
 The messages of the kernel are in `kernel.codecs`.

@@ -86,13 +86,6 @@ class RealServer:
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword("delay_loop", INTERVAL, unit="s", doc="Default for its checks."),
         *CHECK_DEFAULTS,
-        extra_keyword(
-            "snmp_name",
-            Text(alone=True),
-            on_missing=OnMissingValue.ERROR,
-            doc="Name in SNMP.",
-            no_effect_reason="there is no SNMP agent: docs/migration.md says what replaces it",
-        ),
     )
 
     endpoint: Endpoint
@@ -153,6 +146,9 @@ class RealServer:
         Switch(),
         default=True,
         doc="Send a mail when it becomes healthy or fails; by default as in global_defs.",
+    )
+    snmp_name: str | None = keyword(
+        "snmp_name", Text(alone=True), default=None, on_missing=OnMissingValue.ERROR, doc="Name in SNMP."
     )
     virtualhost: str | None = keyword(
         "virtualhost",

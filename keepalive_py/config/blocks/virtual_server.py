@@ -232,13 +232,6 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
             check=require_sorry_server,
             doc="Forwarding method of the sorry server.",
         ),
-        extra_keyword(
-            "snmp_name",
-            Text(alone=True),
-            on_missing=OnMissingValue.ERROR,
-            doc="Name in SNMP.",
-            no_effect_reason="there is no SNMP agent: docs/migration.md says what replaces it",
-        ),
     )
 
     endpoint: Endpoint | None = None
@@ -335,6 +328,9 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
         doc="Script to run when quorum is lost.",
+    )
+    snmp_name: str | None = keyword(
+        "snmp_name", Text(alone=True), default=None, on_missing=OnMissingValue.ERROR, doc="Name in SNMP."
     )
     virtualhost: str | None = keyword(
         "virtualhost",

@@ -14,18 +14,17 @@ from keepalive_py.config.schema.declarations import (
     Keyword,
     Kind,
     MissingValue,
-    OnDuplicate,
     OnMissingValue,
     extra_keyword,
 )
-from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Seconds, Switch, Text
+from keepalive_py.config.schema.value_types import UINT32, Integer, Switch
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["NO_EFFECT_GLOBALS", "UNSUPPORTED_GLOBALS"]
 
 
 DOC: Final = "Belongs to a part of keepalived that does not exist here."
-WHY: Final = "it is for D-Bus, SNMP, iptables, or for buffers and limits that are not needed here"
+WHY: Final = "it is for D-Bus, iptables, or for buffers and limits that are not needed here"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +41,7 @@ class UnsupportedValue(Kind):
 
 
 _MAY_BE_EMPTY = """
-    dbus_no_interface_name enable_dbus enable_snmp_keepalived
-    enable_snmp_rfc enable_snmp_rfcv2 enable_snmp_rfcv3 enable_snmp_vrrp nftables_ifindex
+    dbus_no_interface_name enable_dbus nftables_ifindex
     process_monitor_rcv_bufs_force bfd_no_swap vrrp_ipsets vrrp_iptables
     vrrp_netlink_cmd_rcv_bufs_force vrrp_netlink_monitor_rcv_bufs_force bfd_process_name
 """
@@ -82,12 +80,8 @@ def _ignored(reason: str, name: str, kind: Kind, doc: str, **options: Any) -> Ke
 NO_LIMIT: Final = "the kernel would kill a busy daemon"
 LARGE_BUFFER: Final = "the buffer is large enough, and lost replies are requested again"
 SYSTEM_BUFFER: Final = "the buffer is large enough"
-NO_SNMP: Final = "there is no SNMP agent: docs/migration.md says what replaces it"
 ERROR: Final = OnMissingValue.ERROR
-FIRST: Final = OnDuplicate.REFUSED
-NEWER: Final = "after 2.2.7"
 BUFFER: Final = Integer(0, UINT32)
-MAX_AGE: Final = Seconds(0.001, 30)
 
 NO_EFFECT_GLOBALS: Final = (
     _ignored(NO_LIMIT, "checker_rlimit_rttime", Integer(1, UINT32), "CPU time without a pause.", unit="us"),
@@ -106,18 +100,4 @@ NO_EFFECT_GLOBALS: Final = (
         unit="bytes", on_missing=ERROR,
     ),
     _ignored(SYSTEM_BUFFER, "lvs_netlink_monitor_rcv_bufs_force", Switch(), "Exceed the system limit."),
-    _ignored(
-        NO_SNMP, "snmp_socket", Text(alone=True), "Socket of the SNMP agent.",
-        on_duplicate=FIRST, on_missing=ERROR,
-    ),
-    _ignored(NO_SNMP, "enable_traps", Flag(), "Send SNMP traps."),
-    _ignored(NO_SNMP, "enable_snmp_checker", Flag(), "Answer SNMP requests."),
-    _ignored(
-        NO_SNMP, "snmp_vs_stats_update_interval", MAX_AGE, "Maximum age of virtual servers' statistics.",
-        unit="s", since=NEWER,
-    ),
-    _ignored(
-        NO_SNMP, "snmp_rs_stats_update_interval", MAX_AGE, "Maximum age of real servers' statistics.",
-        unit="s", since=NEWER,
-    ),
 )  # fmt: skip

@@ -19,6 +19,7 @@ from keepalive_py.announcer.component import Announcer
 from keepalive_py.client_address.component import ModuleKeeper
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
+from keepalive_py.config.blocks.virtual_server import SorryServer
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components
@@ -337,7 +338,9 @@ def service_counters(vs_slots: Iterable[Slot], context: SnapshotContext) -> Json
     return add_up(each.service for each in counters if each is not None)
 
 
-def server_counters(rs: RealServer, vs_slots: Iterable[Slot], context: SnapshotContext) -> Json | None:
+def server_counters(
+    rs: RealServer | SorryServer, vs_slots: Iterable[Slot], context: SnapshotContext
+) -> Json | None:
     """Return the sums over the IPVS services of its virtual server; None if it is in none of them."""
     counters: list[Counters] = []
     is_known = True

@@ -21,8 +21,8 @@ from keepalive_py.config.schema.value_types import Ignored
 
 # `config export` has the settings that have an effect. These keywords are accepted, and have none.
 NOT_EXPORTED = re.compile(
-    r"field keepalive-ctl config export (\.global_defs)?\.(child_wait_time|enable_snmp_checker|enable_traps"
-    r"|lvs_netlink_(cmd|monitor)_rcv_bufs_force|snmp_vs_stats_update_interval)"
+    r"field keepalive-ctl config export (\.global_defs)?\.(child_wait_time"
+    r"|lvs_netlink_(cmd|monitor)_rcv_bufs_force)"
 )
 
 

@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.global_defs.files import FileSettings
 from keepalive_py.config.blocks.global_defs.ipvs import IpvsSettings
+from keepalive_py.config.blocks.global_defs.monitoring import MonitoringSettings
 from keepalive_py.config.blocks.global_defs.notification import Mail, NotificationSettings, NotifyFifo
 from keepalive_py.config.blocks.global_defs.process import ProcessSettings
 from keepalive_py.config.blocks.global_defs.scripts import ScriptSettings
@@ -47,6 +48,7 @@ TOP_LEVEL_GLOBALS: Final = (
 # The order of fields, and so of `config diff`, is that of the last base class first.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GlobalDefs(
+    MonitoringSettings,
     VrrpSettings,
     SessionSettings,
     IpvsSettings,

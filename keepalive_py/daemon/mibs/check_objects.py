@@ -1,0 +1,271 @@
+"""The tables of virtual servers, their groups and real servers in keepalived's MIB."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from ipaddress import IPv4Address
+from typing import Any, Final
+
+from keepalive_py.config.blocks.virtual_server import SorryServer
+from keepalive_py.config.blocks.virtual_server_group import GroupMember
+from keepalive_py.config.model import GlobalDefs, RealServer
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.daemon.mibs.common import (
+    CHECK,
+    GAUGE,
+    INTEGER,
+    SCALAR,
+    STRING,
+    address_type,
+    nested,
+    numbered,
+    truth,
+)
+from keepalive_py.daemon.status.snapshot import (
+    NO_COUNTERS,
+    SnapshotContext,
+    effective_weight,
+    server_counters,
+    service_counters,
+    slots_of,
+)
+from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.net import Family
+from keepalive_py.plan.desired import Slot
+from keepalive_py.snmp.tree import Column, Columns, Content, Setter, table
+from keepalive_py.wire.agentx import UINT32, Type
+
+SERVICE_ENTRY, SERVER_ENTRY = (*CHECK, 3, 1), (*CHECK, 4, 1)
+WEIGHT: Final = 7
+SCHEDULERS: Final = {
+    name: number
+    for number, name in enumerate(
+        ("rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "sed", "nq", "fo", "ovf", "mh", "twos"), 1
+    )
+}
+OTHER_SCHEDULER: Final = 99
+PROTOCOLS: Final = {"TCP": 1, "UDP": 2, "SCTP": 3}
+NO_PROTOCOL: Final = 4
+METHODS: Final = {"NAT": 1, "DR": 2, "TUN": 3, "FNAT": 1}  # the MIB has no number for FULLNAT
+RATES: Final = ("connection_rate", "packet_rate_in", "packet_rate_out", "byte_rate_in", "byte_rate_out")
+TOTALS: Final = ("connections", "packets_in", "packets_out")
+
+
+class Service:
+    """A row. `counters` is None if they cannot be read."""
+
+    def __init__(self, state: ServiceState, context: SnapshotContext) -> None:
+        self.state, self.vs, self.context = state, state.vs, context
+
+    @cached_property
+    def slots(self) -> tuple[Slot, ...]:
+        return slots_of(self.vs, self.context)
+
+    @cached_property
+    def counters(self) -> Mapping[str, int] | None:
+        if self.context.counters is NO_COUNTERS or (self.context.counters and not self.slots):
+            return None
+        return service_counters(self.slots, self.context) or {}
+
+    def has_flag(self, flag: str, scheduler: str = "") -> int:
+        flags = self.vs.scheduler_flags
+        return truth(flags & type(flags)[flag] and scheduler in ("", self.vs.scheduler))
+
+
+class Server:
+    """A row. The sorry server has no `state`."""
+
+    def __init__(self, service: Service, config: RealServer | SorryServer, state: ServerState | None) -> None:
+        self.service, self.config, self.state = service, config, state
+
+    @cached_property
+    def counters(self) -> Mapping[str, int] | None:
+        service = self.service
+        if service.counters is None:
+            return None
+        return server_counters(self.config, service.slots, service.context) or {}
+
+    def weight(self) -> int | None:
+        """Return the weight that an override gives it, or else its own."""
+        if self.state is None:
+            return None
+        overrides = self.service.context.balancer.overrides.overrides
+        override, weight = effective_weight(self.service.state, self.state, overrides)
+        return self.state.weight if override is None else override.weight or weight or 0
+
+
+def _counter(kind: Type, name: str, shift: int = 0, mask: int = -1) -> tuple[Type, Callable[[Any], Content]]:
+    return kind, lambda row: None if row.counters is None else row.counters.get(name, 0) >> shift & mask
+
+
+def _counters(packets: int, totals: int) -> Columns[Any]:
+    """Both tables have the same two runs of counters, which begin at these columns."""
+    short = [
+        *(_counter(Type.COUNTER32, name) for name in ("packets_in", "packets_out")),
+        *(_counter(Type.COUNTER64, name) for name in ("bytes_in", "bytes_out")),
+        *(_counter(GAUGE, name) for name in RATES),
+    ]
+    long = [
+        *(_counter(Type.COUNTER64, name) for name in TOTALS),
+        *(_counter(GAUGE, name, shift, UINT32) for name in RATES for shift in (0, 32)),
+    ]
+    return {**dict(enumerate(short, packets)), **dict(enumerate(long, totals))}
+
+
+def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
+    def read(value: Callable[[Any], Content]) -> Callable[[Any], Content]:
+        return lambda row: value(config(row).tunnel) if config(row).forwarding.name == "TUN" else None
+
+    return {
+        first: (INTEGER, read(lambda tunnel: tunnel.type + 1)),
+        first + 1: (GAUGE, read(lambda tunnel: tunnel.port or None)),
+        first + 2: (INTEGER, read(lambda tunnel: tunnel.checksum + 1)),
+    }
+
+
+def _real(value: Callable[[ServerState], Content]) -> Callable[[Server], Content]:
+    return lambda row: None if row.state is None else value(row.state)
+
+
+def _check(name: str, scale: int = 1) -> Callable[[Server], Content]:
+    """Read a setting of the first check."""
+
+    def read(state: ServerState) -> Content:
+        value = getattr(state.rs.checks[0], name, None) if state.rs.checks else None
+        return None if value is None else int(round(value * scale, 3))
+
+    return _real(read)
+
+
+def _command(script: Script | None) -> str | None:
+    return " ".join(f"'{word}'" for word in script.argv) if script and script.argv else None
+
+
+def _netmask(row: Service) -> Content:
+    mask = row.vs.persistence_netmask
+    return None if row.vs.family is Family.INET6 else IPv4Address(UINT32 if mask is None else mask)
+
+
+SERVICES: Final[Columns[Service]] = {
+    2: (INTEGER, lambda row: 2 if row.vs.endpoint else 3 if row.vs.group else 1),
+    3: (STRING, lambda row: row.vs.group),
+    4: (GAUGE, lambda row: row.vs.fwmark),
+    5: (INTEGER, lambda row: 2 if row.vs.family is Family.INET6 else 1),
+    6: (STRING, lambda row: row.vs.endpoint.address if row.vs.endpoint else None),
+    7: (GAUGE, lambda row: row.vs.endpoint.port if row.vs.endpoint else None),
+    8: (INTEGER, lambda row: PROTOCOLS.get(row.vs.protocol.name, NO_PROTOCOL)),
+    9: (INTEGER, lambda row: SCHEDULERS.get(row.vs.scheduler, OTHER_SCHEDULER)),
+    10: (INTEGER, lambda row: METHODS[row.vs.forwarding.name]),
+    11: (INTEGER, lambda row: truth(not row.state.suspended)),
+    12: (STRING, lambda row: row.vs.virtualhost),
+    13: (INTEGER, lambda row: truth(row.vs.persistence_timeout)),
+    14: (GAUGE, lambda row: row.vs.persistence_timeout or None),
+    15: (STRING, _netmask),
+    16: (GAUGE, lambda row: row.vs.delay_loop),
+    17: (INTEGER, lambda row: truth(row.vs.ha_suspend)),
+    18: (INTEGER, lambda row: truth(row.vs.alpha)),
+    19: (INTEGER, lambda row: truth(row.vs.omega)),
+    20: (GAUGE, lambda row: len(row.state.servers)),
+    21: (GAUGE, lambda row: sum(server.alive for server in row.state.servers)),
+    22: (GAUGE, lambda row: row.vs.quorum),
+    23: (INTEGER, lambda row: truth(row.state.quorum_up)),
+    24: (STRING, lambda row: _command(row.vs.quorum_up)),
+    25: (STRING, lambda row: _command(row.vs.quorum_down)),
+    26: (GAUGE, lambda row: row.vs.hysteresis),
+    27: _counter(GAUGE, "connections", mask=UINT32),
+    **_counters(28, 38),
+    37: (INTEGER, lambda row: row.has_flag("ONE_PACKET")),
+    51: (GAUGE, lambda row: (row.vs.persistence_netmask or 128) if row.vs.family is Family.INET6 else None),
+    53: (INTEGER, lambda row: row.has_flag("SCHED1", "sh")),
+    54: (INTEGER, lambda row: row.has_flag("SCHED2", "sh")),
+    55: (INTEGER, lambda row: row.has_flag("SCHED3")),
+    56: (INTEGER, lambda row: truth(not row.vs.inhibit_on_failure)),
+    61: (INTEGER, lambda row: truth(row.vs.smtp_alert)),
+    62: (INTEGER, lambda row: row.has_flag("SCHED1", "mh")),
+    63: (INTEGER, lambda row: row.has_flag("SCHED2", "mh")),
+    64: (GAUGE, lambda row: round(row.vs.delay_loop * 1e6)),
+    **_tunnel(68, lambda row: row.vs),
+    71: (STRING, lambda row: row.vs.snmp_name),
+}
+SERVERS: Final[Columns[Server]] = {
+    2: (INTEGER, lambda row: truth(row.state is not None)),
+    3: (INTEGER, lambda row: address_type(row.config.endpoint.address)),
+    4: (STRING, lambda row: row.config.endpoint.address),
+    5: (GAUGE, lambda row: row.config.endpoint.port),
+    6: (INTEGER, _real(lambda state: truth(state.alive))),
+    WEIGHT: (INTEGER, Server.weight),
+    8: (GAUGE, _real(lambda state: state.rs.uthreshold or None)),
+    9: (GAUGE, _real(lambda state: state.rs.lthreshold or None)),
+    10: (INTEGER, _real(lambda state: truth(not state.rs.inhibit_on_failure))),
+    11: (STRING, _real(lambda state: _command(state.rs.notify_up))),
+    12: (STRING, _real(lambda state: _command(state.rs.notify_down))),
+    13: (GAUGE, _real(lambda state: state.failed)),
+    14: _counter(GAUGE, "connections", mask=UINT32),
+    15: _counter(GAUGE, "active_connections"),
+    16: _counter(GAUGE, "inactive_connections"),
+    17: _counter(GAUGE, "persistent_connections"),
+    **_counters(18, 27),
+    40: (INTEGER, lambda row: METHODS[row.config.forwarding.name]),
+    41: (STRING, _real(lambda state: state.rs.virtualhost)),
+    42: (INTEGER, _real(lambda state: truth(state.rs.alpha))),
+    43: (GAUGE, _check("retry")),
+    44: (GAUGE, _check("delay_before_retry")),
+    45: (GAUGE, _check("warmup")),
+    46: (GAUGE, _check("delay_loop")),
+    47: (INTEGER, _real(lambda state: truth(state.rs.smtp_alert))),
+    48: (GAUGE, _check("delay_before_retry", 10**6)),
+    49: (GAUGE, _check("warmup", 10**6)),
+    50: (GAUGE, _check("delay_loop", 10**6)),
+    51: (GAUGE, _check("connect_timeout", 10**6)),
+    **_tunnel(52, lambda row: row.config),
+    55: (STRING, _real(lambda state: state.rs.snmp_name)),
+}
+MEMBERS: Final[Columns[GroupMember]] = {
+    2: (INTEGER, lambda row: 1 if row.addresses is None else 2 if _is_single(row) else 3),
+    3: (GAUGE, lambda row: row.fwmark if row.addresses is None else None),
+    4: (INTEGER, lambda row: None if row.addresses is None else address_type(row.addresses.first)),
+    5: (STRING, lambda row: row.addresses.first if row.addresses is not None and _is_single(row) else None),
+    6: (STRING, lambda row: None if row.addresses is None or _is_single(row) else row.addresses.first),
+    7: (STRING, lambda row: None if row.addresses is None or _is_single(row) else row.addresses.last),
+    8: (GAUGE, lambda row: None if row.addresses is None else row.port),
+}
+SYNC_DAEMON: Final[Columns[GlobalDefs]] = {
+    1: (INTEGER, lambda defs: truth(defs.lvs_sync_daemon)),
+    2: (STRING, lambda defs: getattr(defs.lvs_sync_daemon, "interface", None)),
+    3: (STRING, lambda defs: getattr(defs.lvs_sync_daemon, "instance", None)),
+    4: (INTEGER, lambda defs: getattr(defs.lvs_sync_daemon, "syncid", None)),
+    5: (INTEGER, lambda defs: getattr(defs.lvs_sync_daemon, "maxlen", None)),
+    6: (INTEGER, lambda defs: getattr(defs.lvs_sync_daemon, "port", None)),
+    7: (INTEGER, lambda defs: getattr(defs.lvs_sync_daemon, "ttl", None)),
+    8: (INTEGER, lambda defs: address_type(getattr(defs.lvs_sync_daemon, "group", None))),
+    9: (STRING, lambda defs: getattr(defs.lvs_sync_daemon, "group", None)),
+}
+TIMEOUTS: Final[Columns[GlobalDefs]] = {
+    1: (INTEGER, lambda defs: getattr(defs.lvs_timeouts, "tcp", 0) or None),
+    2: (INTEGER, lambda defs: getattr(defs.lvs_timeouts, "tcpfin", 0) or None),
+    3: (INTEGER, lambda defs: getattr(defs.lvs_timeouts, "udp", 0) or None),
+}
+
+
+def _is_single(member: GroupMember) -> bool:
+    return member.addresses is not None and member.addresses.first == member.addresses.last
+
+
+def _servers(service: Service) -> list[Server]:
+    """The sorry server is the first."""
+    sorry = [Server(service, service.vs.sorry_server, None)] if service.vs.sorry_server else []
+    return [*sorry, *(Server(service, state.rs, state) for state in service.state.servers)]
+
+
+def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Column]:
+    services = [Service(state, context) for state in context.balancer.services]
+    groups, defs = context.config.groups, context.config.global_defs
+    return [
+        *table((*CHECK, 1, 1), numbered(groups), {2: (STRING, str)}),
+        *table((*CHECK, 2, 1), nested(group.members for group in groups.values()), MEMBERS),
+        *table(SERVICE_ENTRY, numbered(services), SERVICES),
+        *table(SERVER_ENTRY, nested(map(_servers, services)), SERVERS, {WEIGHT: set_weight}),
+        *table((*CHECK, 6), {SCALAR: defs}, SYNC_DAEMON),
+        *table((*CHECK, 7), {SCALAR: defs}, TIMEOUTS),
+    ]

@@ -1,0 +1,233 @@
+"""SNMP in the daemon: which subtrees are served, where their values come from, and what SET changes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterable, Sequence
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.global_defs.monitoring import SNMP_PARTS
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.model import Config
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.daemon.mibs import rfc_objects as rfc
+from keepalive_py.daemon.mibs import traps
+from keepalive_py.daemon.mibs.check_objects import Server, Service, check_columns
+from keepalive_py.daemon.mibs.common import CHECK, GLOBAL, SCALAR, VRRP
+from keepalive_py.daemon.mibs.global_objects import GLOBALS, ROUTER_ID, global_columns
+from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_columns
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.overrides.requests import OverrideRequests
+from keepalive_py.daemon.status.snapshot import SnapshotContext
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.events import Event
+from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.service_state import ServiceState
+from keepalive_py.problem import Problem
+from keepalive_py.snmp.requests import Subtree
+from keepalive_py.snmp.subagent import DEFAULT_SOCKET, Subagent
+from keepalive_py.snmp.tree import Column, Setter, variables
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.component import VrrpComponent
+from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.instance import Instance
+from keepalive_py.vrrp.protocol.settings import OWNER_PRIORITY
+
+MAX_AGE: Final = 1.0  # s, of what VRRP reports without a change
+VRRP_TIMEOUT: Final = 3.0  # s
+BY: Final = "snmp"
+
+
+class SnmpComponent(Component):
+    name: ClassVar[str] = "snmp"
+
+    def __init__(self, context: SnapshotContext, options: Options) -> None:
+        self._context, self._options = context, options
+        self._vrrp = context.components.get(VrrpComponent)
+        self._vrrp.observers.append(self._on_vrrp)
+        self._config = context.config
+        self._agent: Subagent | None = None
+        self._parts: frozenset[str] = frozenset()
+        self._settings: object = None
+        self._blocks: dict[str, VrrpInstance] = {}  # also those that a reload has just deleted
+        self._services: dict[str, ServiceState | None] = {}
+        self._up_since: dict[str, float] = {}
+        self._new_masters: set[str] = set()
+        self._reporter: asyncio.Task[None] | None = None
+
+    async def prepare(self, config: Config) -> None:
+        """Connect before the table and VRRP start, so that their first states cause traps."""
+        defs, options = config.global_defs, self._options
+        parts = SNMP_PARTS if options.snmp else defs.snmp_parts()
+        if not config.vrrp_instances:
+            parts &= {"checker"}
+        if not config.virtual_servers:
+            parts -= {"checker"}
+        self._blocks = {**self._config.vrrp_instances, **config.vrrp_instances}
+        self._config, self._parts, self._services = config, parts, {}
+        socket = options.snmp_socket or defs.snmp_socket or DEFAULT_SOCKET
+        ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
+        counter_age = min(age for age in ages if age)
+        if (socket, parts, counter_age) != self._settings:
+            self._settings = socket, parts, counter_age
+            await self.close(keep_table=True)
+            if parts:
+                self._agent = Subagent(socket, self._subtrees(counter_age))
+
+    async def configure(self, config: Config) -> None:
+        self._services = {}
+        self._up_since = {name: at for name, at in self._up_since.items() if name in config.vrrp_instances}
+        self._expire()
+
+    def problems(self) -> Iterable[Problem]:
+        return () if self._agent is None else self._agent.problems()
+
+    async def close(self, *, keep_table: bool) -> None:
+        await cancel_and_wait([self._reporter] if self._reporter else [])
+        agent, self._agent = self._agent, None
+        if agent is not None:
+            await agent.close()
+
+    # ------------------------------------------------------------ reading
+
+    def _subtrees(self, counter_age: float) -> list[Subtree]:
+        every = {
+            "vrrp": Subtree(VRRP, self._read_vrrp, MAX_AGE),
+            "checker": Subtree(CHECK, self._read_check, counter_age),
+            "rfcv2": Subtree(rfc.V2, self._read_v2, MAX_AGE),
+            "rfcv3": Subtree(rfc.V3, self._read_v3, MAX_AGE),
+        }
+        shared = [Subtree(GLOBAL, self._read_global, MAX_AGE)] if self._parts & {"vrrp", "checker"} else []
+        return [*shared, *(every[part] for part in self._parts)]
+
+    def _expire(self, *, but: object = None) -> None:
+        for subtree in self._agent.requests.subtrees if self._agent else ():
+            if subtree.root != but:
+                subtree.expire()
+
+    async def _read_global(self) -> list[Column]:
+        return global_columns(self._config.global_defs)
+
+    async def _read_check(self) -> list[Column]:
+        context = self._context
+        with contextlib.suppress(KeepaliveError, OSError):  # then the counters are left out
+            context = replace(context, counters=await context.balancer.writer.dataplane.counters())
+        return check_columns(context, Setter(lambda _: range(MAX_WEIGHT + 1), self._set_weight))
+
+    async def _read_state(self) -> State:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(VRRP_TIMEOUT):
+                if state := await self._vrrp.read_dump(self._context.config):
+                    return state
+        raise KeepaliveError("the VRRP process does not answer")
+
+    async def _read_vrrp(self) -> list[Column]:
+        setters = {
+            PRIORITY: Setter(
+                lambda row: () if row.router.is_owner else range(1, OWNER_PRIORITY), self._set_priority
+            ),
+            PREEMPT: Setter(lambda row: (1,) if row.router.is_owner else (1, 2), self._set_preempt),
+        }
+        return vrrp_columns(await self._read_state(), setters)
+
+    async def _read_routers(self) -> list[rfc.Router]:
+        state, now = await self._read_state(), time.monotonic()
+        for name, status in state.dump.status.instances.items():  # these were up before SNMP was
+            if status["state"] in ("BACKUP", "MASTER"):
+                self._up_since.setdefault(name, now - status["age_seconds"])
+        return list(
+            rfc.routers(state, self._up_since, self._agent.master_started_at if self._agent else 0, now)
+        )
+
+    async def _read_v2(self) -> list[Column]:
+        return rfc.v2_columns(await self._read_routers(), self._config.global_defs.enable_traps)
+
+    async def _read_v3(self) -> list[Column]:
+        return rfc.v3_columns(await self._read_routers())
+
+    # ------------------------------------------------------------ SET
+
+    async def _set_weight(self, row: Server, weight: int) -> None:
+        """Create an override on this node. The weight of the configuration ends it."""
+        balancer, vs, endpoint = self._context.balancer, row.service.vs, row.config.endpoint
+        request = {
+            "action": "weight", "service": vs_name(vs), "server": str(endpoint), "weight": weight,
+            "reason": "", "seconds": 0, "local": True, "force": False,
+        }  # fmt: skip
+        requests, present = OverrideRequests(balancer, None), balancer.overrides.overrides.of(vs, endpoint)
+        is_own_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
+        try:
+            if is_own_weight and present is not None and present.by == BY:
+                await requests.delete(request, BY)
+            elif present is not None or not is_own_weight:
+                await requests.create(request, BY)
+        except ApiError as error:
+            raise KeepaliveError(error.message) from None
+
+    async def _set_priority(self, row: Instance, priority: int) -> None:
+        self._vrrp.adjust(row.router.name, priority=priority)
+        log.info(f"({row.router.name}) base priority set to {priority} by SNMP")
+        self._expire(but=CHECK)
+
+    async def _set_preempt(self, row: Instance, value: int) -> None:
+        self._vrrp.adjust(row.router.name, preempt=value == 1)
+        log.info(f"({row.router.name}) preemption {'enabled' if value == 1 else 'disabled'} by SNMP")
+        self._expire(but=CHECK)
+
+    # ------------------------------------------------------------ traps
+
+    def _traps(self, *parts: str) -> bool:
+        return self._config.global_defs.enable_traps and not self._parts.isdisjoint(parts)
+
+    def _send(self, trap: traps.Trap) -> None:
+        if self._agent is not None:
+            router_id = variables(GLOBAL, GLOBALS, self._config.global_defs, ROUTER_ID, index=SCALAR)
+            self._agent.send_trap(trap[0], [*trap[1], *router_id])
+
+    def on_events(self, events: Sequence[Event]) -> None:
+        for event in filter(traps.has_trap, events if self._traps("checker") else ()):
+            name = vs_name(event.vs)
+            if name not in self._services:
+                self._services = {name: None, **{vs_name(s.vs): s for s in self._context.balancer.services}}
+            if service := self._services[name]:
+                self._send(traps.of_event(event, Service(service, self._context)))
+
+    def _on_vrrp(self, message: object) -> None:
+        if isinstance(message, messages.StateChanged | messages.GroupChanged | messages.PriorityChanged):
+            self._expire(but=CHECK)
+        if isinstance(message, messages.GroupChanged) and self._traps("vrrp"):
+            self._send(traps.of_group(message.group, message.state))
+        if not isinstance(message, messages.StateChanged):
+            return
+        name = message.instance
+        if message.state in ("BACKUP", "MASTER"):
+            self._up_since.setdefault(name, time.monotonic())
+        else:
+            self._up_since.pop(name, None)
+        if self._traps("vrrp") and name in self._blocks:
+            self._send(traps.of_instance(self._blocks[name], message.state))
+        if message.state == "MASTER" and self._traps("rfcv2", "rfcv3"):
+            self._new_masters.add(name)
+            if self._reporter is None or self._reporter.done():
+                self._reporter = asyncio.create_task(self._report_masters(), name="snmp traps")
+
+    async def _report_masters(self) -> None:
+        """The traps of the RFCs need the interface and the address, which the VRRP process has."""
+        while self._new_masters:
+            names, self._new_masters = self._new_masters, set()
+            try:
+                rows = await self._read_routers()
+            except KeepaliveError as error:
+                log.warning(f"SNMP: no trap for a new master: {error}")
+                continue
+            for row in rows:
+                if self._agent is not None and row.instance.router.name in names and row.instance.is_master:
+                    for trap in traps.of_new_master(row, self._parts):
+                        self._agent.send_trap(*trap)

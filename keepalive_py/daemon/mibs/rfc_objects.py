@@ -1,0 +1,145 @@
+"""The VRRP MIBs of RFC 2787 (instances of version 2) and RFC 6527 (all instances). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from keepalive_py.daemon.mibs.common import GAUGE, INTEGER, SCALAR, STRING, truth
+from keepalive_py.daemon.mibs.vrrp_objects import links_of
+from keepalive_py.net import Family
+from keepalive_py.snmp.tree import Column, Columns, Content, table
+from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.instance import Instance, instances
+from keepalive_py.wire.agentx import Oid, Type
+
+V2, V3 = (1, 3, 6, 1, 2, 1, 68), (1, 3, 6, 1, 2, 1, 207)
+V2_ENTRY, V3_ENTRY, V3_STATISTICS_ENTRY = (*V2, 1, 3, 1), (*V3, 1, 1, 1, 1), (*V3, 1, 2, 5, 1)
+STATES: Final = {"INIT": 1, "FAULT": 1, "BACKUP": 2, "MASTER": 3}
+ACTIVE: Final = 1  # RowStatus
+NEVER_MASTER, BY_PRIORITY, NO_RESPONSE = 0, 1, 3
+REFRESH_RATE: Final = 1000  # ms
+
+
+class Router(NamedTuple):
+    """A row. `up_at` is the uptime of the master agent at which it began to work, `up_for` the time since
+    then, both in seconds."""
+
+    instance: Instance
+    ifindex: int
+    hardware_address: bytes
+    up_at: float
+    up_for: float
+
+    @property
+    def v2_index(self) -> Oid:
+        return self.ifindex, self.instance.router.virtual_router_id
+
+    @property
+    def v3_index(self) -> Oid:
+        return *self.v2_index, 2 if self.instance.router.family is Family.INET6 else 1
+
+    def address(self, field: str) -> Content:
+        text = self.instance.status[field]
+        return ip_address(text) if text else bytes(16 if self.instance.router.family is Family.INET6 else 4)
+
+    def master(self) -> Content:
+        return self.address("source" if self.instance.is_master else "master")
+
+    def master_reason(self) -> int:
+        if not (self.instance.is_master or self.instance.status["statistics"]["become_master"]):
+            return NEVER_MASTER
+        return BY_PRIORITY if self.instance.router.starts_as_owner else NO_RESPONSE
+
+
+def _count(kind: Type, name: str) -> tuple[Type, Callable[[Router], Content]]:
+    return kind, lambda row: row.instance.status["statistics"][name]
+
+
+V2_ROUTERS: Final[Columns[Router]] = {
+    2: (STRING, lambda row: row.hardware_address),
+    3: (INTEGER, lambda row: STATES[row.instance.status["state"]]),
+    4: (INTEGER, lambda row: truth(row.instance.status["state"] != "FAULT")),
+    5: (INTEGER, lambda row: row.instance.router.priority),
+    6: (INTEGER, lambda row: len(row.instance.router.addresses)),
+    7: (Type.IP_ADDRESS, Router.master),
+    8: (Type.IP_ADDRESS, lambda row: row.address("source")),
+    9: (INTEGER, lambda row: row.instance.router.authentication + 1),
+    11: (INTEGER, lambda row: row.instance.router.advert_interval),
+    12: (INTEGER, lambda row: truth(row.instance.router.preempt)),
+    13: (Type.TIME_TICKS, lambda row: row.up_at * 100),
+    14: (INTEGER, lambda _: 1),  # the protocol is IP
+    15: (INTEGER, lambda _: ACTIVE),
+}
+V2_COUNTERS: Final = (
+    "become_master", "advert_rcvd", "advert_interval_err", "auth_failure", "ip_ttl_err", "pri_zero_rcvd",
+    "pri_zero_sent", "invalid_type_rcvd", "addr_list_err", "invalid_authtype", "authtype_mismatch",
+    "packet_len_err",
+)  # fmt: skip
+V3_ROUTERS: Final[Columns[Router]] = {
+    3: (STRING, Router.master),
+    4: (STRING, lambda row: row.address("source")),
+    5: (STRING, lambda row: row.hardware_address),
+    6: (INTEGER, lambda row: STATES[row.instance.status["state"]]),
+    7: (GAUGE, lambda row: row.instance.router.priority),
+    8: (INTEGER, lambda row: len(row.instance.router.addresses)),
+    9: (INTEGER, lambda row: round(row.instance.router.advert_interval * 100)),
+    10: (INTEGER, lambda row: truth(row.instance.router.preempt)),
+    11: (INTEGER, lambda row: truth(row.instance.block.accept)),
+    12: (Type.TIME_TICKS, lambda row: row.up_for * 100),
+    13: (INTEGER, lambda _: ACTIVE),
+}
+V3_STATISTICS: Final[Columns[Router]] = {
+    1: _count(Type.COUNTER32, "become_master"),
+    2: (INTEGER, Router.master_reason),
+    3: _count(Type.COUNTER64, "advert_rcvd"),
+    4: _count(Type.COUNTER64, "advert_interval_err"),
+    5: _count(Type.COUNTER64, "ip_ttl_err"),
+    7: _count(Type.COUNTER64, "pri_zero_rcvd"),
+    8: _count(Type.COUNTER64, "pri_zero_sent"),
+    9: _count(Type.COUNTER64, "invalid_type_rcvd"),
+    10: _count(Type.COUNTER64, "addr_list_err"),
+    11: _count(Type.COUNTER64, "packet_len_err"),
+    13: (GAUGE, lambda _: REFRESH_RATE),
+}
+
+
+def routers(state: State, up_since: Mapping[str, float], master_since: float, now: float) -> Iterator[Router]:
+    """Yield the instances that have an interface. The times are of one clock; `master_since` is the start of
+    the master agent."""
+    links = links_of(state)
+    for instance in instances(state):
+        if base := links.get(instance.block.interface):
+            address = links.get(instance.status["own_interface"], base)["hardware_address"]
+            since = up_since.get(instance.router.name)
+            times = (0.0, 0.0) if since is None else (max(since - master_since, 0.0), now - since)
+            yield Router(instance, base["ifindex"], bytes.fromhex(address.replace(":", "")), *times)
+
+
+def _addresses(entry: Oid, rows: Mapping[Oid, Router]) -> list[Column]:
+    """As in keepalived, the index has the bytes of the address without their number."""
+    found = {
+        (*key, *each.packed): ACTIVE for key, row in rows.items() for each in row.instance.router.addresses
+    }
+    return table(entry, found, {2: (INTEGER, int)})
+
+
+def v2_columns(every: list[Router], sends_traps: bool) -> list[Column]:
+    rows = {row.v2_index: row for row in every if row.instance.router.version == 2}
+    counters = {number: _count(Type.COUNTER32, name) for number, name in enumerate(V2_COUNTERS, 1)}
+    return [
+        *table((*V2, 1), {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
+        *table(V2_ENTRY, rows, V2_ROUTERS),
+        *_addresses((*V2, 1, 4, 1), rows),
+        *table((*V2, 2, 4, 1), rows, counters),
+    ]
+
+
+def v3_columns(every: list[Router]) -> list[Column]:
+    rows = {row.v3_index: row for row in every}
+    return [
+        *table(V3_ENTRY, rows, V3_ROUTERS),
+        *_addresses((*V3, 1, 1, 2, 1), rows),
+        *table(V3_STATISTICS_ENTRY, rows, V3_STATISTICS),
+    ]

@@ -1,0 +1,68 @@
+"""The traps, each as its name and its variables. Those of keepalived's MIB name columns without an index."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.daemon.mibs import rfc_objects as rfc
+from keepalive_py.daemon.mibs.check_objects import (
+    SERVER_ENTRY,
+    SERVERS,
+    SERVICE_ENTRY,
+    SERVICES,
+    Server,
+    Service,
+)
+from keepalive_py.daemon.mibs.common import CHECK, INTEGER, STRING, VRRP, truth
+from keepalive_py.daemon.mibs.vrrp_objects import GROUP_ENTRY, INSTANCE_ENTRY, STATES, initial_state
+from keepalive_py.health import events
+from keepalive_py.snmp.tree import variables
+from keepalive_py.wire.agentx import Oid, Variable
+
+Trap = tuple[Oid, list[Variable]]
+
+SERVER_EVENTS = (events.ServerUp, events.ServerDown, events.ServerWithdrawn)
+QUORUM_STATES = {events.QuorumGained: 1, events.QuorumLost: 2, events.ServiceWithdrawn: 3}
+
+
+def _name(entry: Oid, name: str) -> Variable:
+    return Variable((*entry, 2), STRING, name.encode("utf-8", "backslashreplace"))
+
+
+def of_group(name: str, state: str) -> Trap:
+    return (*VRRP, 10, 0, 1), [_name(GROUP_ENTRY, name), Variable((*GROUP_ENTRY, 3), INTEGER, STATES[state])]
+
+
+def of_instance(block: VrrpInstance, state: str) -> Trap:
+    return (*VRRP, 10, 0, 2), [
+        _name(INSTANCE_ENTRY, block.name),
+        Variable((*INSTANCE_ENTRY, 4), INTEGER, STATES[state]),
+        Variable((*INSTANCE_ENTRY, 5), INTEGER, initial_state(block)),
+    ]
+
+
+def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
+    if "rfcv2" in parts and row.instance.router.version == 2:
+        yield (*rfc.V2, 0, 1), [*variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, 7, index=row.v2_index)]
+    if "rfcv3" in parts:
+        address = variables(rfc.V3_ENTRY, rfc.V3_ROUTERS, row, 3, index=row.v3_index)
+        reason = variables(rfc.V3_STATISTICS_ENTRY, rfc.V3_STATISTICS, row, 2, index=row.v3_index)
+        yield (*rfc.V3, 0, 1), [*address, *reason]
+
+
+def has_trap(event: events.Event) -> bool:
+    return type(event) in QUORUM_STATES or (
+        isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False)
+    )
+
+
+def of_event(event: events.Event, service: Service) -> Trap:
+    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, 3, 4, 5, 6, 7, 8)
+    counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)
+    if isinstance(event, events.ServerEvent):
+        server = variables(SERVER_ENTRY, SERVERS, Server(service, event.rs, None), 3, 4, 5)
+        status = Variable((*SERVER_ENTRY, 6), INTEGER, truth(isinstance(event, events.ServerUp)))
+        return (*CHECK, 5, 0, 1), [*server, status, *identity, *counts]
+    status = Variable((*SERVICE_ENTRY, 23), INTEGER, QUORUM_STATES[type(event)])
+    return (*CHECK, 5, 0, 2), [*identity, status, *variables(SERVICE_ENTRY, SERVICES, service, 22), *counts]

@@ -1,0 +1,235 @@
+"""The tables of VRRP in keepalived's MIB, but those of routes and rules. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.config.vrrp_consistency import first_set
+from keepalive_py.daemon.mibs.common import (
+    GAUGE,
+    INTEGER,
+    STRING,
+    VRRP,
+    address_type,
+    nested,
+    numbered,
+    truth,
+)
+from keepalive_py.snmp.tree import Column, Columns, Setter, table
+from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.instance import Instance, instances, quoted
+from keepalive_py.wire.agentx import Oid
+
+Links = Mapping[str, Mapping[str, Any]]
+
+GROUP_ENTRY, INSTANCE_ENTRY = (*VRRP, 1, 1), (*VRRP, 3, 1)
+PRIORITY, PREEMPT = 7, 13
+STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 5, "DELETED": 6}
+SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}  # of the kernel to InetScopeType: global, site, link, host
+PARAMETER_MATCHES: Final = {None: 0, "exact": 1, "partial": 2, "initial": 3}
+# What is tracked: the table for instances, that for sync groups, and the column of the name.
+TRACKED: Final = {
+    "interface": (4, 14, 1), "script": (5, 15, 2), "file": (12, 16, 2), "bfd": (17, 19, 2),
+    "process": (20, 22, 2),
+}  # fmt: skip
+
+
+class Placed(NamedTuple):
+    """An address with the link that it belongs on; {} if that does not exist."""
+
+    line: VirtualAddress
+    link: Mapping[str, Any]
+    is_advertised: bool
+
+
+def initial_state(block: VrrpInstance) -> int:
+    is_master = block.state == "MASTER" or (block.state is None and block.priority == 255)
+    return STATES["MASTER" if is_master else "BACKUP"]
+
+
+def _command(script: Script | None) -> str | None:
+    return quoted(script) or None
+
+
+def _has_scripts(block: VrrpInstance | SyncGroup) -> int:
+    scripts = block.notify_master, block.notify_backup, block.notify_fault, block.notify_stop, block.notify
+    return truth(any(scripts))
+
+
+def _syncs(row: Instance) -> str | None:
+    daemon = row.defs.lvs_sync_daemon
+    return daemon.interface if daemon and daemon.instance == row.router.name else None
+
+
+INSTANCES: Final[Columns[Instance]] = {
+    2: (STRING, lambda row: row.router.name),
+    3: (GAUGE, lambda row: row.router.virtual_router_id),
+    4: (INTEGER, lambda row: STATES[row.status["state"]]),
+    5: (INTEGER, lambda row: initial_state(row.block)),
+    6: (INTEGER, lambda row: STATES[row.status["state"]]),
+    PRIORITY: (INTEGER, lambda row: row.router.priority),
+    8: (INTEGER, lambda row: row.status["effective_priority"]),
+    9: (INTEGER, lambda row: truth(row.is_master)),
+    10: (STRING, lambda row: row.status["own_interface"] or None),
+    11: (INTEGER, lambda row: truth(row.router.tracks_own_interface)),
+    12: (GAUGE, lambda row: round(row.router.advert_interval * (1 if row.router.version == 2 else 100))),
+    PREEMPT: (INTEGER, lambda row: truth(row.router.preempt)),
+    14: (GAUGE, lambda row: row.router.preempt_delay),
+    15: (INTEGER, lambda row: row.router.authentication),
+    16: (INTEGER, lambda row: truth(_syncs(row))),
+    17: (STRING, _syncs),
+    18: (STRING, lambda row: row.status["group"]),
+    19: (GAUGE, lambda row: row.router.garp_delay),
+    20: (INTEGER, lambda row: truth(row.sends_mail)),
+    21: (INTEGER, lambda row: _has_scripts(row.block)),
+    22: (STRING, lambda row: _command(row.block.notify_master)),
+    23: (STRING, lambda row: _command(row.block.notify_backup)),
+    24: (STRING, lambda row: _command(row.block.notify_fault)),
+    25: (STRING, lambda row: _command(row.block.notify_stop)),
+    26: (STRING, lambda row: _command(row.block.notify)),
+    27: (INTEGER, lambda row: 0 if row.router.version == 2 else truth(row.block.accept)),
+    28: (INTEGER, lambda row: truth(row.block.promote_secondaries)),
+    29: (INTEGER, lambda _: 2),  # links are never polled
+    30: (INTEGER, lambda row: row.router.version),
+    31: (STRING, lambda row: _command(row.block.notify_master_rx_lower_pri)),
+    32: (STRING, lambda row: _command(row.block.notify_deleted)),
+    33: (INTEGER, lambda row: truth(row.block.notify_deleted)),
+    34: (INTEGER, lambda row: address_type(row.router.group)),
+    35: (STRING, lambda row: row.router.group),
+}
+ADDRESSES: Final[Columns[Placed]] = {
+    2: (INTEGER, lambda row: address_type(row.line.address)),
+    3: (STRING, lambda row: row.line.address),
+    4: (STRING, lambda row: (row.line.broadcast or bytes(4)) if row.line.address.version == 4 else None),
+    5: (GAUGE, lambda row: row.line.prefix_length),
+    6: (INTEGER, lambda row: SCOPES.get(row.line.scope, 0)),
+    7: (INTEGER, lambda row: row.link.get("ifindex")),
+    8: (STRING, lambda row: row.link.get("name")),
+    9: (STRING, lambda row: row.line.label or None),
+    10: (INTEGER, lambda row: truth(str(row.line.address) in row.link.get("addresses", ()))),
+    11: (INTEGER, lambda row: truth(row.is_advertised)),
+    12: (STRING, lambda row: row.line.peer),
+}
+
+
+def links_of(state: State) -> Links:
+    return {link["name"]: link for link in state.dump.links}
+
+
+def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
+    every, links = list(instances(state)), links_of(state)
+    addresses = nested(_addresses(each, links) for each in every)
+    default = state.settings.interfaces.default_interface
+    for number, line in enumerate(state.config.static_addresses, 1):
+        addresses[0, number] = Placed(line, links.get(line.interface or default, {}), False)
+    return [
+        *table(INSTANCE_ENTRY, numbered(every), INSTANCES, setters),
+        *table((*VRRP, 6, 1), addresses, ADDRESSES),
+        *_groups(state),
+        *_tracking(state, every),
+        *_trackers(state),
+    ]
+
+
+def _addresses(instance: Instance, links: Links) -> Iterator[Placed]:
+    block = instance.block
+    lines = (*block.virtual_addresses, *block.excluded_addresses)
+    for number, (line, name) in enumerate(zip(lines, instance.status["address_interfaces"], strict=False)):
+        yield Placed(line, links.get(name, {}), number < len(block.virtual_addresses))
+
+
+def _sync_groups(state: State) -> list[SyncGroup]:
+    return [state.config.vrrp_groups[group.name] for group in state.settings.groups]
+
+
+def _groups(state: State) -> list[Column]:
+    defs, states = state.config.global_defs, state.dump.status.groups
+    columns: Columns[SyncGroup] = {
+        2: (STRING, lambda row: row.name),
+        3: (INTEGER, lambda row: STATES[states.get(row.name, "INIT")]),
+        4: (
+            INTEGER,
+            lambda row: truth(first_set(row.smtp_alert, defs.smtp_alert_vrrp, defs.smtp_alert, False)),
+        ),
+        5: (INTEGER, _has_scripts),
+        6: (STRING, lambda row: _command(row.notify_master)),
+        7: (STRING, lambda row: _command(row.notify_backup)),
+        8: (STRING, lambda row: _command(row.notify_fault)),
+        9: (STRING, lambda row: _command(row.notify)),
+        10: (INTEGER, lambda row: truth(row.tracking_weight)),
+        11: (STRING, lambda row: _command(row.notify_stop)),
+    }
+    return [
+        *table(GROUP_ENTRY, numbered(_sync_groups(state)), columns),
+        *table((*VRRP, 2, 1), nested(group.members for group in state.settings.groups), {2: (STRING, str)}),
+    ]
+
+
+def _tracking(state: State, every: list[Instance]) -> Iterator[Column]:
+    """Yield the tables of what each instance and each sync group names."""
+    config = state.config
+    blocks: Mapping[str, Mapping[str, Any]] = {
+        "interface": {}, "script": config.vrrp_scripts, "file": config.track_files,
+        "bfd": config.bfd_instances, "process": config.vrrp_processes,
+    }  # fmt: skip
+    for kind, (own, shared, first) in TRACKED.items():
+        columns: Columns[tuple[str, int, bool]] = {
+            first: (STRING, lambda row: row[0]),
+            first + 1: (INTEGER, lambda row: row[1]),
+            first + 2: (INTEGER, lambda row: truth(row[2])),
+        }
+        for number, users in ((own, [each.block for each in every]), (shared, _sync_groups(state))):
+            rows: dict[Oid, tuple[str, int, bool]] = {}
+            for (user, place), line in nested(getattr(each, f"track_{kind}") for each in users).items():
+                block = blocks[kind].get(line.name)
+                weight = first_set(line.weight, getattr(block, "weight", 0))
+                reverse = first_set(line.reverse, getattr(block, "reverse", False))
+                rows[user, place] = line.name, weight, reverse
+            yield from table((*VRRP, number, 1), rows, columns)
+
+
+def _trackers(state: State) -> Iterator[Column]:
+    config, values = state.config, state.values
+    yield from table((*VRRP, 9, 1), numbered(config.vrrp_scripts.values()), {
+        2: (STRING, lambda row: row.name),
+        3: (STRING, lambda row: quoted(row.script)),
+        4: (INTEGER, lambda row: row.interval),
+        5: (INTEGER, lambda row: row.weight),
+        6: (INTEGER, lambda row: {None: 1, 0: 2, 1: 3}[values.get(("script", row.name))]),
+        7: (GAUGE, lambda row: row.rise),
+        8: (GAUGE, lambda row: row.fall),
+        9: (INTEGER, lambda row: truth(row.reverse)),
+    })  # fmt: skip
+    files = (each for each in config.track_files.values() if ("file", each.name) in values)
+    yield from table((*VRRP, 13, 1), numbered(files), {
+        2: (STRING, lambda row: row.name),
+        3: (STRING, lambda row: row.path),
+        4: (INTEGER, lambda row: values["file", row.name]),
+        5: (INTEGER, lambda row: row.weight),
+        6: (INTEGER, lambda row: truth(row.reverse)),
+    })  # fmt: skip
+    yield from table((*VRRP, 18, 1), numbered(config.bfd_instances.values()), {
+        2: (STRING, lambda row: row.name),
+        3: (INTEGER, lambda row: values.get(("bfd", row.name))),
+        4: (INTEGER, lambda row: row.weight),
+        5: (INTEGER, lambda row: truth(row.reverse)),
+    })  # fmt: skip
+    yield from table((*VRRP, 21, 1), numbered(config.vrrp_processes.values()), {
+        2: (STRING, lambda row: row.name),
+        3: (STRING, lambda row: row.process),
+        4: (STRING, lambda row: " ".join(row.arguments) or None),
+        5: (INTEGER, lambda row: PARAMETER_MATCHES.get(row.param_match)),
+        6: (INTEGER, lambda row: row.weight),
+        7: (INTEGER, lambda row: truth(row.reverse)),
+        8: (GAUGE, lambda row: row.quorum),
+        9: (INTEGER, lambda row: first_set(row.quorum_max, -1)),
+        10: (GAUGE, lambda row: round(row.fork_delay * 1e6)),
+        11: (GAUGE, lambda row: round(row.terminate_delay * 1e6)),
+        12: (INTEGER, lambda row: truth(row.full_command)),
+        14: (INTEGER, lambda row: truth(values.get(("process", row.name)))),
+    })  # fmt: skip

@@ -1,0 +1,130 @@
+"""The answers to the master's requests: GET, GETNEXT, GETBULK, and the four steps of SET."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, Final
+
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.snmp.tree import Column, Setter, Tree
+from keepalive_py.system import log
+from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.wire import agentx
+from keepalive_py.wire.agentx import Error, Header, Oid, Payload, Pdu, Range, Type, Variable
+
+MAX_BULK: Final = 1000  # variables in one answer
+
+
+class Subtree:
+    """The objects below `root`. The result of `read`, which raises KeepaliveError, serves for `max_age`
+    seconds."""
+
+    def __init__(self, root: Oid, read: Callable[[], Awaitable[Iterable[Column]]], max_age: float) -> None:
+        self.root = root
+        self._read, self._max_age = read, max_age
+        self._tree, self._expires_at = Tree(()), 0.0
+
+    def expire(self) -> None:
+        self._expires_at = 0.0
+
+    async def tree(self) -> Tree:
+        if time.monotonic() >= self._expires_at:
+            self._expires_at = math.inf  # so that `expire` during the reading is noticed
+            try:
+                self._tree = Tree(await self._read())
+            except BaseException:
+                self.expire()
+                raise
+            self._expires_at = min(self._expires_at, time.monotonic() + self._max_age)
+        return self._tree
+
+
+class Requests:
+    def __init__(self, subtrees: Sequence[Subtree]) -> None:
+        self.subtrees = sorted(subtrees, key=lambda subtree: subtree.root)
+        self._changes: list[tuple[Setter, Any, int, int]] = []  # with the row, the new and the old value
+        self._written = 0
+
+    async def answer(self, header: Header, data: bytes) -> bytes:
+        """Return the response, or b"" if there is none."""
+        if header.pdu == Pdu.CLEANUP_SET:
+            self._changes, self._written = [], 0
+            return b""
+        if header.flags & agentx.HAS_CONTEXT:
+            return agentx.response(header, error=Error.UNSUPPORTED_CONTEXT)
+        try:
+            return await self._answer(header, Payload(header, data))
+        except KeepaliveError as error:
+            log.warning(f"SNMP: a request fails: {error}")
+            if header.pdu == Pdu.COMMIT_SET:
+                return agentx.response(header, (), Error.COMMIT_FAILED, self._written + 1)
+            failure = Error.UNDO_FAILED if header.pdu == Pdu.UNDO_SET else Error.GENERAL
+            return agentx.response(header, (), failure, 1)
+
+    async def _answer(self, header: Header, payload: Payload) -> bytes:
+        found: list[Variable] = []
+        match header.pdu:
+            case Pdu.GET_NEXT:
+                found = [await self._first(search) for search in payload.ranges()]
+            case Pdu.GET:
+                found = [(await self._tree_of(each.start)).get(each.start) for each in payload.ranges()]
+            case Pdu.GET_BULK:
+                single, repetitions = payload.numbers("HH")
+                found = await self._bulk(payload.ranges(), single, repetitions)
+            case Pdu.TEST_SET:
+                self._changes, self._written = [], 0
+                for index, wanted in enumerate(payload.variables(), 1):
+                    if error := await self._test(wanted):
+                        return agentx.response(header, (), error, index)
+            case Pdu.COMMIT_SET:
+                for setter, row, new, _ in self._changes:
+                    await setter.write(row, new)
+                    self._written += 1
+            case Pdu.UNDO_SET:
+                for setter, row, _, old in reversed(self._changes[: self._written]):
+                    await setter.write(row, old)
+            case _:
+                return agentx.response(header, error=Error.GENERAL)
+        return agentx.response(header, found)
+
+    async def _tree_of(self, oid: Oid) -> Tree:
+        for subtree in self.subtrees:
+            if oid[: len(subtree.root)] == subtree.root:
+                return await subtree.tree()
+        return Tree(())
+
+    async def _first(self, search: Range) -> Variable:
+        for subtree in self.subtrees:
+            root = subtree.root
+            is_in_range = search.start[: len(root)] <= root and (not search.end or root < search.end)
+            if is_in_range and (found := (await subtree.tree()).first(search)):
+                return found
+        return Variable(search.start, Type.END_OF_VIEW)
+
+    async def _bulk(self, ranges: list[Range], single: int, repetitions: int) -> list[Variable]:
+        found = [await self._first(search) for search in ranges[:single]]
+        ranges, time_slice = ranges[single:], TimeSlice()
+        for _ in range(repetitions):
+            row = [await self._first(search) for search in ranges]
+            found += row
+            if len(found) >= MAX_BULK or all(each.type == Type.END_OF_VIEW for each in row):
+                break
+            ranges = [Range(each.oid, False, search.end) for each, search in zip(row, ranges, strict=True)]
+            await time_slice.checkpoint()
+        return found
+
+    async def _test(self, wanted: Variable) -> Error:
+        column, row = (await self._tree_of(wanted.oid)).find(wanted.oid)
+        if column is None or column.setter is None:
+            return Error.NOT_WRITABLE
+        if wanted.type != column.type or not isinstance(wanted.value, int):
+            return Error.WRONG_TYPE
+        old = None if row is None else column.read(row)
+        if not isinstance(old, int):
+            return Error.NO_CREATION
+        if wanted.value not in column.setter.allowed(row):
+            return Error.WRONG_VALUE
+        self._changes.append((column.setter, row, wanted.value, old))
+        return Error.NONE

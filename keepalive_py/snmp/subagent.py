@@ -1,0 +1,178 @@
+"""The session with the master agent: connects, registers, answers, sends traps, and connects again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from keepalive_py.errors import WireError
+from keepalive_py.problem import Problem
+from keepalive_py.snmp.requests import Requests, Subtree
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.wire import agentx
+from keepalive_py.wire.agentx import Error, Header, Oid, Payload, Pdu, Type, Variable
+
+DEFAULT_SOCKET: Final = "/var/agentx/master"
+DEFAULT_PORT: Final = 705
+TIMEOUT: Final = 10  # s for an answer of either side
+RETRY_INTERVAL: Final = 1.0  # s
+REGISTER_INTERVAL: Final = 5.0  # s after a refusal
+CLOSE_TIMEOUT: Final = 1.0  # s for the last traps
+MAX_WAITING_TRAPS: Final = 1000  # while the session opens
+MAX_UNSENT: Final = 4 << 20  # bytes; beyond it traps are dropped
+TRAP_OID: Final = (1, 3, 6, 1, 6, 3, 1, 1, 4, 1, 0)
+
+
+def parse_socket(text: str) -> str | tuple[str, int]:
+    """Return the path, or the host and port, of an address as snmpd writes it. Raises ValueError."""
+    scheme, _, rest = ("unix", "", text) if text.startswith("/") else text.partition(":")
+    if scheme.lower() == "unix" and rest:
+        return rest
+    if scheme.lower() in ("tcp", "tcp6") and rest:
+        host, colon, port = rest.rpartition(":")
+        if rest.endswith("]") or not (colon or port.isdecimal()):
+            host, port = rest, str(DEFAULT_PORT)
+        if port.isdecimal() and 0 < int(port) < 1 << 16:
+            return host.strip("[]") or "localhost", int(port)
+    raise ValueError("the socket must be /PATH, unix:PATH or tcp:HOST:PORT")
+
+
+class Subagent:
+    """Serves from its creation until `close`. Traps of a time without a master are lost."""
+
+    def __init__(self, socket: str, subtrees: Sequence[Subtree]) -> None:
+        self.socket = socket
+        self.requests = Requests(subtrees)
+        self.master_started_at = 0.0  # monotonic
+        self._writer: asyncio.StreamWriter | None = None  # of an open session
+        self._session = 0
+        self._packets = itertools.count(1)
+        self._registering: dict[int, Oid] = {}  # by packet
+        self._refused: dict[Oid, int] = {}
+        self._waiting: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)
+        self._error = ""
+        self._task = asyncio.create_task(self._run(), name="snmp")
+
+    def problems(self) -> Iterator[Problem]:
+        if self._error:
+            remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
+            yield Problem("snmp_unavailable", "no SNMP master agent", self.socket, self._error, remedy)
+        for root, error in self._refused.items():
+            what = f"the SNMP master agent refuses {'.'.join(map(str, root))}"
+            if error == Error.DUPLICATE_REGISTRATION:
+                remedy = "enable SNMP in one daemon only, or give each an snmpd of its own"
+                yield Problem("snmp_refused", what, self.socket, "another subagent serves it", remedy)
+            else:
+                yield Problem("snmp_refused", what, self.socket, f"error {error}", "see the log of snmpd")
+
+    def send_trap(self, trap: Oid, variables: Iterable[Variable]) -> None:
+        payload = agentx.encode_variables([Variable(TRAP_OID, Type.OID, trap), *variables])
+        if self._writer is None:
+            self._waiting.append(payload)
+        elif self._writer.transport.get_write_buffer_size() < MAX_UNSENT:
+            self._send(Pdu.NOTIFY, payload)
+        else:
+            log.warn_ratelimited("SNMP: the master agent does not read: traps are dropped")
+
+    async def close(self) -> None:
+        """The master sends the last traps only while the session exists, so wait until it ends that."""
+        writer = self._writer
+        if writer is not None:
+            with contextlib.suppress(OSError):
+                writer.write_eof()
+                self._writer = None
+                await asyncio.wait([self._task], timeout=CLOSE_TIMEOUT)
+        await cancel_and_wait([self._task])
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self._connect_and_serve()
+            except (OSError, EOFError, ValueError, WireError) as error:
+                if self._session and self._writer is None:  # see `close`
+                    return
+                text = "the connection was closed" if isinstance(error, EOFError) else str(error)
+                if not self._error:
+                    log.warning(f"SNMP: no master agent at {self.socket}: {text or 'no answer'}")
+                self._error = text or "no answer"
+            self._writer, self._session, self._registering, self._refused = None, 0, {}, {}
+            await asyncio.sleep(RETRY_INTERVAL)
+            self._waiting.clear()
+
+    async def _connect_and_serve(self) -> None:
+        place = parse_socket(self.socket)
+        async with asyncio.timeout(TIMEOUT):
+            reader, writer = await (
+                asyncio.open_unix_connection(place)
+                if isinstance(place, str)
+                else asyncio.open_connection(*place)
+            )
+        try:
+            await self._open(reader, writer)
+            while True:
+                header, data = await _receive(reader)
+                if header.pdu == Pdu.RESPONSE:
+                    self._on_response(header, data)
+                elif header.pdu == Pdu.CLOSE:
+                    raise EOFError
+                else:
+                    answer = await self._answer(header, data)
+                    if self._writer is not None:
+                        writer.write(answer)
+        finally:
+            writer.transport.abort()
+
+    async def _open(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(agentx.encode(Header(Pdu.OPEN), agentx.open_payload(TIMEOUT, "keepalive-py")))
+        async with asyncio.timeout(TIMEOUT):
+            header, data = await _receive(reader)
+        uptime, error = Payload(header, data).numbers("IH")
+        if header.pdu != Pdu.RESPONSE or error:
+            raise WireError(f"the session is refused with error {error}")
+        self._writer, self._session, self._error = writer, header.session, ""
+        self.master_started_at = time.monotonic() - uptime / 100
+        log.info(f"SNMP: connected to the master agent at {self.socket}")
+        for subtree in self.requests.subtrees:
+            self._register(subtree.root, writer)
+        while self._waiting:
+            self._send(Pdu.NOTIFY, self._waiting.popleft())
+
+    async def _answer(self, header: Header, data: bytes) -> bytes:
+        with log.guard("SNMP"):
+            return await self.requests.answer(header, data)
+        return agentx.response(header, (), Error.GENERAL, 1)
+
+    def _register(self, root: Oid, writer: asyncio.StreamWriter) -> None:
+        if writer is self._writer:
+            self._registering[self._send(Pdu.REGISTER, agentx.register_payload(root))] = root
+
+    def _on_response(self, header: Header, data: bytes) -> None:
+        """Ask again after a refusal: the daemon that this one replaces may still have the objects."""
+        root = self._registering.pop(header.packet, None)
+        if root is None or self._writer is None:
+            return
+        _, error = Payload(header, data).numbers("IH")
+        if not error:
+            self._refused.pop(root, None)
+            return
+        if root not in self._refused:
+            log.warning(f"SNMP: the master agent refuses {'.'.join(map(str, root))} with error {error}")
+        self._refused[root] = error
+        asyncio.get_running_loop().call_later(REGISTER_INTERVAL, self._register, root, self._writer)
+
+    def _send(self, pdu: Pdu, payload: bytes) -> int:
+        packet = next(self._packets) & agentx.UINT32
+        if self._writer is not None and not self._writer.is_closing():
+            self._writer.write(agentx.encode(Header(pdu, session=self._session, packet=packet), payload))
+        return packet
+
+
+async def _receive(reader: asyncio.StreamReader) -> tuple[Header, bytes]:
+    header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
+    return header, await reader.readexactly(header.length)

@@ -1,0 +1,100 @@
+"""Tables of objects, and the search in them. Pure.
+
+A value is computed when it is asked for, so a table costs one entry for each row.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, NamedTuple, TypeVar
+
+from keepalive_py.wire.agentx import Oid, Range, Type, Variable
+
+R = TypeVar("R")
+Content = int | float | str | bytes | IPv4Address | IPv6Address | None  # None: the row has no such object
+Columns = Mapping[int, tuple[Type, Callable[[R], Content]]]
+
+
+class Setter(NamedTuple):
+    """Changes an integer. `allowed` returns the values that a row takes. `write` raises KeepaliveError."""
+
+    allowed: Callable[[Any], Container[int]]
+    write: Callable[[Any, int], Awaitable[None]]
+
+
+class Column(NamedTuple):
+    oid: Oid
+    type: Type
+    read: Callable[[Any], Content]
+    rows: Mapping[Oid, Any]
+    indexes: list[Oid]  # sorted
+    setter: Setter | None
+
+
+def variable(oid: Oid, kind: Type, content: Content) -> Variable | None:
+    if content is None:
+        return None
+    if isinstance(content, int | float):
+        return Variable(oid, kind, int(content))
+    if isinstance(content, str):
+        return Variable(oid, kind, content.encode("utf-8", "backslashreplace"))
+    return Variable(oid, kind, content if isinstance(content, bytes) else content.packed)
+
+
+def table(
+    entry: Oid, rows: Mapping[Oid, R], columns: Columns[R], setters: Mapping[int, Setter] | None = None
+) -> list[Column]:
+    """`rows` are by index. Scalars are a table with the index (0,)."""
+    indexes = sorted(rows)
+    return [
+        Column((*entry, number), kind, read, rows, indexes, (setters or {}).get(number))
+        for number, (kind, read) in columns.items()
+    ]
+
+
+def variables(entry: Oid, columns: Columns[R], row: R, *numbers: int, index: Oid = ()) -> Iterator[Variable]:
+    """Yield objects of one row, for a trap."""
+    for number in numbers:
+        kind, read = columns[number]
+        if found := variable((*entry, number, *index), kind, read(row)):
+            yield found
+
+
+class Tree:
+    def __init__(self, columns: Iterable[Column]) -> None:
+        self._columns = sorted(columns, key=lambda column: column.oid)
+        self._oids = [column.oid for column in self._columns]
+
+    def find(self, oid: Oid) -> tuple[Column | None, Any]:
+        """Return the column and the row of a name, or None for each that does not exist."""
+        place = bisect_right(self._oids, oid) - 1
+        if place < 0 or oid[: len(self._oids[place])] != self._oids[place]:
+            return None, None
+        column = self._columns[place]
+        return column, column.rows.get(oid[len(column.oid) :])
+
+    def get(self, oid: Oid) -> Variable:
+        column, row = self.find(oid)
+        if column is None:
+            return Variable(oid, Type.NO_SUCH_OBJECT)
+        found = None if row is None else variable(oid, column.type, column.read(row))
+        return found or Variable(oid, Type.NO_SUCH_INSTANCE)
+
+    def first(self, search: Range) -> Variable | None:
+        """Return the first object in a range."""
+        start, includes_start, end = search
+        for place in range(max(bisect_right(self._oids, start) - 1, 0), len(self._oids)):
+            prefix, kind, read, rows, indexes, _ = self._columns[place]
+            first = 0
+            if start[: len(prefix)] == prefix:
+                first = (bisect_left if includes_start else bisect_right)(indexes, start[len(prefix) :])
+            elif prefix < start:
+                continue
+            for number in range(first, len(indexes)):
+                content = read(rows[indexes[number]])
+                if content is not None:
+                    oid = prefix + indexes[number]
+                    return None if end and oid >= end else variable(oid, kind, content)
+        return None
