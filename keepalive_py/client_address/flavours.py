@@ -19,6 +19,7 @@ getsockopt(2), which a test handshake cannot verify.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from keepalive_py import dataclasses
@@ -26,7 +27,7 @@ from keepalive_py.config.blocks.toa import ToaModule
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.wire.toa import Layout, Layouts
 
-__all__ = ["FLAVOURS", "Flavour", "Wanted", "flavour_of", "wanted"]
+__all__ = ["FLAVOURS", "Flavour", "Wanted", "as_loaded", "flavour_of", "wanted"]
 
 TOA_STATISTICS: Final = "/proc/net/toa_stats"
 
@@ -86,6 +87,19 @@ def wanted(module: ToaModule) -> Wanted:
     kind = module.option_kind or _kind_from_parameters(module, flavour)
     layouts = tuple(_with_kind(Layouts[name.upper()].value, kind) for name in names)
     return Wanted(module, flavour, layouts, module.statistics or flavour.statistics)
+
+
+def as_loaded(module: Wanted, parameters: Mapping[str, str | None]) -> Wanted:
+    """Return it with the option that the loaded module reads, unless the configuration demands one."""
+    value = parameters.get(module.flavour.kind_parameter) or ""
+    if (
+        not value.isdecimal()
+        or module.config.option_kind
+        or _kind_from_parameters(module.config, module.flavour)
+    ):
+        return module
+    layouts = tuple(_with_kind(layout, int(value) & 0xFF) for layout in module.layouts)
+    return dataclasses.replace(module, layouts=layouts)
 
 
 def _kind_from_parameters(module: ToaModule, flavour: Flavour) -> int:

@@ -8,7 +8,7 @@ from typing import Any
 
 from keepalive_py.client_address import verdict
 from keepalive_py.client_address.ebpf.reader import loaded_program, program_counters
-from keepalive_py.client_address.flavours import Wanted
+from keepalive_py.client_address.flavours import Wanted, as_loaded
 from keepalive_py.client_address.kernel import LoadedModule, loaded_module
 from keepalive_py.client_address.load_errors import other_parameters
 from keepalive_py.client_address.loaded_modules import LoadedByUs
@@ -124,6 +124,7 @@ def inspect(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
     if loaded is not None:
         refused = other_parameters(wanted.name, wanted.config.parameters, loaded.parameters)
         error = str(refused) if refused is not None else ""
+        wanted = as_loaded(wanted, loaded.parameters)
     return ModuleState(
         wanted,
         loaded,

@@ -32,6 +32,7 @@ from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
+from keepalive_py.dataplane.fullnat.patched_kernel import PatchedKernel, forwarder_of
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
@@ -155,7 +156,7 @@ def create_components(
         lambda: balancer.services, settings.on_vrrp_role, vrrp_options, node,
     )  # fmt: skip
     node.holders += [announcer, vrrp]
-    replicator = SessionReplicator(dataplane.name, state)
+    replicator = SessionReplicator(forwarder_of(dataplane), state)
     description = NodeDescription(
         lambda: balancer.services,
         node.addresses,
@@ -190,7 +191,8 @@ def create_components(
         # Before the announcer, which may wait for a drain: the addresses decide which services are checked.
         HaSuspend(balancer),
         modules,  # before the announcer, which asks for their state
-        OptionInserter(dataplane.name, state),
+        OptionInserter(forwarder_of(dataplane), state),
+        PatchedKernel(dataplane),
         # Before the announcer, too: a node needs its copies before it gets traffic.
         replicator,
         diagnosis,  # before the announcer and VRRP, which take no address that cannot be forwarded

@@ -55,7 +55,9 @@ def _explain_invalid_service(service: Service) -> str:
         return f"persistence granularity of an IPv6 service is a prefix length 1-128, not {service.netmask}"
     if service.key.endpoint is None and not service.key.fwmark:
         return "0 is not a firewall mark"
-    return "a name of a scheduler has at most 15 letters, one of a persistence engine 16"
+    if len(service.scheduler.encode()) > 15 or len((service.persistence_engine or "").encode()) > 16:
+        return "a name of a scheduler has at most 15 letters, one of a persistence engine 16"
+    return "the kernel does not say which value it rejects; a patched IPVS may demand attributes of its own"
 
 
 def _explain_invalid_destination(family: Family, destination: Destination) -> str:

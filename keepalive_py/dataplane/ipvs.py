@@ -99,6 +99,9 @@ class IpvsDataplane:
     async def _apply_chunk(self, steps: Sequence[Step]) -> list[StepError]:
         try:
             outcomes = self._send(steps)
+            if self.flavour is wire.FULLNAT and self._demands_limits(steps, outcomes):
+                self.flavour = wire.FULLNAT_WITH_LIMITS
+                return await self._apply_chunk(steps)
             repeated = _positions_to_repeat(steps, outcomes)
         except ReceiveOverflow:
             outcomes, repeated = {}, list(range(len(steps)))
@@ -107,6 +110,16 @@ class IpvsDataplane:
             refused[at] = step_errors.run_with_fallback(steps[at], self._run)
             await self._time_slice.checkpoint()
         return [refusal for _, refusal in sorted(refused.items()) if refusal is not None]
+
+    def _demands_limits(self, steps: Sequence[Step], outcomes: Mapping[int, Outcome]) -> bool:
+        """Return whether a service that was refused as invalid is valid with rate limits."""
+        for at, outcome in outcomes.items():
+            if outcome.errno == errno.EINVAL and isinstance(steps[at], AddService | EditService):
+                with contextlib.suppress(Inexpressible):
+                    again = self._socket.run(*_request(steps[at], wire.FULLNAT_WITH_LIMITS))
+                    if again.errno in (0, errno.EEXIST, errno.ESRCH, errno.ENOENT):
+                        return True
+        return False
 
     def _send(self, steps: Sequence[Step]) -> dict[int, Outcome]:
         """Return the failures by position. Raises ReceiveOverflow."""

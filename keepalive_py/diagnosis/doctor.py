@@ -13,6 +13,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of, choose, in_use
+from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
 from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
@@ -202,10 +203,15 @@ class Doctor:
             return passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
         if self._dataplane == DPVS:
             return untested(Step.CLIENT_ADDRESS, "DPVS sends it")
+        kernel_sends = read_sysctl(SENDS_TOA)  # "" without the FULLNAT patches
+        if kernel_sends == "1":
+            return untested(Step.CLIENT_ADDRESS, "the kernel sends it, as option 254 or 200")
         if not any(isinstance(each, Toa) and each.insert for each in self._config.extensions.get("toa", ())):
             return passed(
                 Step.CLIENT_ADDRESS, "the servers see the local addresses; there is no `toa { insert }`"
             )
+        if kernel_sends == "0":
+            return failed(Step.CLIENT_ADDRESS, toa_switched_off(str(service.key)))
         if self._daemon is None:
             return untested(Step.CLIENT_ADDRESS, "only the daemon knows whether it is inserted")
         if self._daemon.toa_trouble == "":

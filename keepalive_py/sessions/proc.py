@@ -42,6 +42,8 @@ def parse(lines: Iterable[str]) -> Iterator[Session]:
         if protocol is None:
             with_local = with_local or "LocalIP" in words
             continue
+        if with_local and words[2] == "0000":  # a template of persistence, with the client as local address
+            continue
         local, words = (words[5:7], words[:5] + words[7:]) if with_local else ([], words)
         with contextlib.suppress(ValueError, IndexError):
             yield Session(

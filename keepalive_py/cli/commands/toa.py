@@ -213,8 +213,8 @@ def test(args: argparse.Namespace) -> int:
 
 
 def run_test(module: Wanted, ours: LoadedByUs) -> ModuleState:
-    is_loaded = inspect(module, ours).loaded is not None
-    results = verify(module.layouts, run_in_new, loaded=is_loaded)
+    state = inspect(module, ours)
+    results = verify(state.wanted.layouts, run_in_new, loaded=state.loaded is not None)
     return dataclasses.replace(inspect(module, ours), results=tuple(results))
 
 

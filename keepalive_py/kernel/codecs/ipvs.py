@@ -78,6 +78,7 @@ SERVICE, DEST, DAEMON, TIMEOUT_TCP, TIMEOUT_TCP_FIN, TIMEOUT_UDP = range(1, 7)
 SVC_AF, SVC_PROTOCOL, SVC_ADDR, SVC_PORT, SVC_FWMARK = range(1, 6)
 SVC_SCHEDULER, SVC_FLAGS, SVC_TIMEOUT, SVC_NETMASK, SVC_STATS = range(6, 11)
 SVC_STATS64 = 12
+SVC_BYTE_LIMIT, SVC_CONNECTION_LIMIT = 10, 11  # with `rate_limits`, where the counters are in 12
 # IPVS_DEST_ATTR_*
 DEST_ADDR, DEST_PORT, DEST_FORWARDING, DEST_WEIGHT, DEST_UPPER, DEST_LOWER = range(1, 7)
 DEST_ACTIVE, DEST_INACTIVE, DEST_PERSISTENT, DEST_STATS = range(7, 11)
@@ -104,6 +105,7 @@ class Flavour:
     local_addresses: bool = False
     syn_proxy: int = 0  # its bit in the flags of a service; 0: there is none
     hides_local_method: bool = False  # a server that is this node has method LOCAL_NODE, whatever was sent
+    rate_limits: bool = False  # a service must come with two limits
     by_number: Mapping[int, Forwarding] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -125,7 +127,7 @@ TRANSLATED: Final = replace(
 )
 
 # Kernels with the FULLNAT patches, which have commands 18 to 20. Their service attribute 11 is a timeout in
-# some and the persistence engine in others, so it is never sent. Later attributes of mainline are missing.
+# some and the persistence engine in others, so neither is sent. Later attributes of mainline are missing.
 FULLNAT: Final = Flavour(
     name="FULLNAT",
     forwarding={Forwarding.NAT: 0, Forwarding.TUN: 2, Forwarding.DR: 3, Forwarding.FNAT: 5},
@@ -135,6 +137,10 @@ FULLNAT: Final = Flavour(
     syn_proxy=0x8000,
     hides_local_method=True,
 )
+
+# The port to Linux 3.10 with its patch for rate limits. It has the same commands, and shows itself only by
+# refusing a service without the limits.
+FULLNAT_WITH_LIMITS: Final = replace(FULLNAT, rate_limits=True)
 
 
 def flavour_of(commands: Collection[int], mainline: Flavour = MAINLINE) -> Flavour:
@@ -208,6 +214,8 @@ def encode_service(service: Service, flavour: Flavour = MAINLINE) -> bytes:
         parts = [encode_key(service.key)[4:], settings, _name(SVC_SCHEDULER, service.scheduler)]
     except (struct.error, OverflowError) as error:
         raise OutOfRange(f"{service.key}: {error}") from None
+    if flavour.rate_limits:
+        parts += [attribute(kind, _u32(0)) for kind in (SVC_BYTE_LIMIT, SVC_CONNECTION_LIMIT)]  # no limit
     if service.persistence_engine:
         if flavour.persistence_engine is None:
             raise Inexpressible(f"{flavour.name} kernels have no persistence engines")

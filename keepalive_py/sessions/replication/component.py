@@ -105,7 +105,9 @@ class SessionReplicator(Component):
     name = "session replication"
 
     def __init__(self, dataplane: str, state: StateDirectory) -> None:
+        self._dataplane = dataplane
         self._is_supported = dataplane in DATAPLANES
+        self._unsupported: list[Problem] = []
         self._worker: WorkerProcess | None = None
         self._settings: Settings | None = None
         self._status = Status()
@@ -135,6 +137,14 @@ class SessionReplicator(Component):
         if self._is_supported:
             async with self._configuring:
                 await self._configure(config)
+        elif self._dataplane != "memory":
+            what = f"`session_replication` does not work with {self._dataplane}"
+            problem = Problem(
+                "not_implemented", what, "", "its sessions are not in conntrack", "remove the block"
+            )
+            self._unsupported = [problem] if session_replication_of(config.extensions) else []
+            if self._unsupported:
+                log.warning(f"Problem: {problem}")
 
     async def _configure(self, config: Config) -> None:
         self._config = config
@@ -226,7 +236,7 @@ class SessionReplicator(Component):
         }
 
     def problems(self) -> Iterable[Problem]:
-        return [
+        return self._unsupported + [
             Problem(
                 "replication_member_lost",
                 "this node has no connection to the member",

@@ -41,7 +41,10 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
         await cancel_and_wait([running])
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
         # IPVS has forgotten them. If one came back, the node would answer with a RST.
-        await delete_connections({address for address, _, _ in settings.services})
+        try:
+            await delete_connections({address for address, _, _ in settings.services})
+        except (KeepaliveError, OSError) as error:
+            log.warning(f"Session replication: cannot delete the connections: {error}")
 
 
 async def replicate(channel: Channel, settings: Settings) -> None:

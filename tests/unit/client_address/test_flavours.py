@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from strategies import loaded
 
+from keepalive_py.client_address import state
 from keepalive_py.client_address.flavours import FLAVOURS, wanted
 from keepalive_py.config.blocks.toa import FLAVOURS as FLAVOUR_NAMES
 from keepalive_py.config.blocks.toa import LAYOUT_NAMES, Parameter, Source, SourceKind, Toa
@@ -113,3 +115,19 @@ def test_the_language_and_the_tables_name_the_same() -> None:
     for flavour in FLAVOURS.values():
         assert set(flavour.layouts) <= set(LAYOUT_NAMES)
         assert flavour.statistics == "" or Path(flavour.statistics).is_relative_to("/proc/net")
+
+
+@pytest.mark.parametrize(
+    ("line", "value", "kind"),
+    [
+        ("", "200", 200),
+        ("", None, 254),
+        ("option_kind 253", "200", 253),
+        ("parameter tcpopt_ttm 253", "200", 253),
+    ],
+)
+def test_a_module_is_tested_with_the_option_that_it_was_loaded_with(line, value, kind, monkeypatch) -> None:
+    (block,) = loaded(f"toa {{\nmodule bce_ttm {{\n{line}\n}}\n}}\n").config.extensions["toa"]
+    monkeypatch.setattr(state, "loaded_module", lambda _: SimpleNamespace(parameters={"tcpopt_ttm": value}))
+    found = state.inspect(wanted(block.modules[0]), SimpleNamespace(read=frozenset))
+    assert [layout.kind for layout in found.wanted.layouts] == [kind]

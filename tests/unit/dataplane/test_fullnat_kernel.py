@@ -14,10 +14,12 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
+from strategies import loaded
 
+from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataplane import ipvs, ipvs_socket
-from keepalive_py.dataplane.fullnat import snat
+from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
 from keepalive_py.errors import KernelError
@@ -33,9 +35,12 @@ from keepalive_py.plan.steps import (
     DeleteLocalAddress,
     DeleteService,
     EditDestination,
+    EditService,
     Step,
 )
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey
+from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.system.state_directory import StateDirectory
 
 KEY = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("192.0.2.1"), 80))
 LOCAL = ip_address("10.0.0.2")
@@ -82,6 +87,9 @@ class FullnatKernel:
             return 0
         if key not in self.services:
             return errno.ESRCH
+        if command == Command.SET_SERVICE:
+            self.services[key] = bytes(found[1])
+            return 0
         if command == Command.DEL_SERVICE:
             del self.services[key], self.destinations[key], self.locals[key]
             return 0
@@ -235,6 +243,85 @@ async def test_a_mainline_kernel_refuses_politely(monkeypatch: pytest.MonkeyPatc
         (AddLocalAddress, errno.EOPNOTSUPP), (AddDestination, errno.EOPNOTSUPP),
     ]  # fmt: skip
     assert all(one.hint for one in refused)
+
+
+class LimitingKernel(FullnatKernel):
+    """With the patch for rate limits: it demands the service attributes 10 and 11, and counts in 12."""
+
+    def _do(self, command: int, found: dict[int, memoryview]) -> int:
+        if command in (Command.NEW_SERVICE, Command.SET_SERVICE):
+            service = attributes(found[1])
+            if [bytes(service.get(kind, b"")) for kind in (10, 11)] != [bytes(4)] * 2 or len(service[6]) > 16:
+                return errno.EINVAL
+            counts = b"".join(attribute(kind, struct.pack("=Q", kind)) for kind in range(1, 11))
+            found = {**found, 1: memoryview(bytes(found[1]) + attribute(12, counts))}
+        return super()._do(command, found)
+
+
+@pytest.mark.parametrize("first", [AddService, EditService])
+async def test_a_kernel_that_demands_rate_limits_gets_them(first, monkeypatch) -> None:
+    monkeypatch.setattr(ipvs_socket, "GenericNetlink", LimitingKernel)
+    plane = ipvs.IpvsDataplane()
+    await plane.open()
+    invalid = AddService(Service(replace(KEY, protocol=Protocol.UDP), "s" * 20))
+
+    (refusal,) = await plane.apply([invalid, first(Service(KEY, "rr")), AddLocalAddress(KEY, LOCAL)])
+
+    assert (refusal.step, "15 letters" in refusal.hint) == (invalid, True)
+    assert await plane.read() == {KEY: ServiceEntry(Service(KEY, "rr"), {}, (LOCAL,))}
+    assert (await plane.counters())[KEY].service.bytes_in == 4
+
+
+async def test_an_invalid_service_is_no_sign_of_rate_limits(monkeypatch) -> None:
+    monkeypatch.setattr(ipvs_socket, "GenericNetlink", FullnatKernel)
+    monkeypatch.setattr(FullnatKernel, "_do", lambda *_: errno.EINVAL)
+    plane = ipvs.IpvsDataplane()
+    await plane.open()
+
+    (refusal,) = await plane.apply([AddService(Service(KEY, "rr"))])
+
+    assert plane.flavour is FULLNAT
+    assert "does not say" in refusal.hint
+
+
+NEEDS_MORE = """
+toa {
+    insert {
+    }
+}
+session_replication {
+    member 192.0.2.8
+    member 192.0.2.9
+    certificate /etc/node.pem
+    key /etc/node.key
+}
+local_address_group pool {
+    10.0.0.2
+}
+""" + "".join(
+    f"virtual_server 192.0.2.1 53 {{\nlvs_sched rr\nlvs_method FNAT\nladdr_group_name pool\n"
+    f"protocol {protocol}\nreal_server 10.1.0.10 53 {{\n}}\n}}\n"
+    for protocol in ("TCP", "UDP")
+)
+
+
+async def test_problems_come_from_the_kernel_in_use(plane, monkeypatch) -> None:
+    settings = {patched_kernel.DROPS_UDP: "1", patched_kernel.SENDS_TOA: "1"}
+    monkeypatch.setattr(patched_kernel, "read_sysctl", settings.get)
+    name, state = patched_kernel.forwarder_of(plane), StateDirectory("")
+    inserter, replicator = OptionInserter(name, state), SessionReplicator(name, state)
+    components = (patched_kernel.PatchedKernel(plane), inserter, replicator)
+    for component in components:
+        await component.prepare(loaded(NEEDS_MORE).config)
+        await component.configure(loaded(NEEDS_MORE).config)
+
+    def problems():
+        return [(each.kind, each.where) for component in components for each in component.problems()]
+
+    assert (inserter.status(), replicator.status()) == ({}, {})
+    assert problems() == [("udp_dropped", "UDP 192.0.2.1:53"), ("not_implemented", "")]
+    settings.update(dict.fromkeys(settings, "0"))
+    assert problems() == [("toa_not_inserted", ""), ("not_implemented", "")]
 
 
 class StockKernel(FullnatKernel):

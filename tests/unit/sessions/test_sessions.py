@@ -116,6 +116,12 @@ TCP 0A090002 E7D2 C0000201 0050 0A010065 1389 0A01000A 1F90 ESTABLISHED     899
 """.splitlines()
 
 
+def test_a_template_of_a_fullnat_kernel_is_no_session() -> None:
+    template = "TCP 0A090002 0000 C0000201 0050 0A090002 0000 0A01000A 1F90 NONE            299"
+
+    assert list(parse([*PROC_OF_FULLNAT, template])) == list(parse(PROC_OF_FULLNAT))
+
+
 def test_a_fullnat_kernel_tells_the_local_address_itself() -> None:
     (one,) = parse(PROC_OF_FULLNAT)
 

@@ -1,0 +1,76 @@
+"""Settings of a kernel with the FULLNAT patches that contradict the configuration, as problems."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.toa import Toa
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane.fullnat.snat import SnatDataplane
+from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
+from keepalive_py.dataplane.fwmark import FwmarkDataplane
+from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.net import Protocol
+from keepalive_py.plan.desired import slots
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.system import log
+
+__all__ = ["SENDS_TOA", "PatchedKernel", "forwarder_of", "toa_switched_off"]
+
+NAME: Final = "the FULLNAT kernel"
+SENDS_TOA: Final = "net/ipv4/vs/fullnat_toa_entry"
+DROPS_UDP: Final = "net/ipv4/vs/defence_udp_drop"
+
+
+def forwarder_of(dataplane: Dataplane) -> str:
+    """Return the dataplane's name, or NAME: such a kernel's FULLNAT uses neither conntrack nor eBPF."""
+    inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
+    return NAME if isinstance(inner, SnatDataplane) and inner.in_kernel else dataplane.name
+
+
+def toa_switched_off(where: str = "") -> Problem:
+    what, name = "the servers do not get the client's address", dotted(SENDS_TOA)
+    return Problem("toa_not_inserted", what, where, f"{name}=0", f"sysctl -w {name}=1")
+
+
+class PatchedKernel(Component):
+    """The component. It is idle on other kernels, and reads a setting only if the configuration needs it."""
+
+    name = "patched kernel"
+
+    def __init__(self, dataplane: Dataplane) -> None:
+        self._is_patched = forwarder_of(dataplane) == NAME
+        self._suspects: list[tuple[str, str, Problem]] = []  # a setting, its harmful value, and the harm
+
+    async def configure(self, config: Config) -> None:
+        if not self._is_patched:
+            return
+        dropped = merged(map(_udp_dropped, _udp_beside_tcp(config)))
+        self._suspects = [(DROPS_UDP, "1", problem) for problem in dropped]
+        if any(isinstance(block, Toa) and block.insert for block in config.extensions.get("toa", ())):
+            self._suspects.append((SENDS_TOA, "0", toa_switched_off()))
+        for problem in self.problems():
+            log.warning(f"Problem: {problem}; remedy: {problem.remedy}")
+
+    def problems(self) -> Iterator[Problem]:
+        for setting, value, problem in self._suspects:
+            with contextlib.suppress(OSError):
+                if read_sysctl(setting) == value:
+                    yield problem
+
+
+def _udp_beside_tcp(config: Config) -> list[ServiceKey]:
+    keys = [slot.service.key for vs in config.virtual_servers for slot in slots(vs, config)]
+    tcp = {key.endpoint.address for key in keys if key.endpoint and key.protocol is Protocol.TCP}
+    return [
+        key for key in keys if key.endpoint and key.protocol is Protocol.UDP and key.endpoint.address in tcp
+    ]
+
+
+def _udp_dropped(key: ServiceKey) -> Problem:
+    what, name = "the kernel drops UDP to an address that has a TCP service", dotted(DROPS_UDP)
+    return Problem("udp_dropped", what, str(key), f"{name}=1", f"sysctl -w {name}=0", Severity.CRITICAL)

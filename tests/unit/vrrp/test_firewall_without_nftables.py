@@ -1,0 +1,27 @@
+"""What the filters of VRRP log on a kernel without nf_tables."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from keepalive_py.errors import FeatureMissing
+from keepalive_py.vrrp.interface import firewall
+
+
+@pytest.mark.parametrize(
+    ("dropped", "vmacs", "effects"),
+    [
+        ((), (), []),
+        ((), ((5, 2),), ["switches may learn a VMAC"]),
+        (((0, bytes((192, 0, 2, 1)), ""),), (), ["no_accept has no effect"]),
+    ],
+)
+def test_only_what_was_asked_for_is_missed(dropped, vmacs, effects, monkeypatch):
+    def missing():
+        raise FeatureMissing("nf_tables", "a newer kernel")
+
+    lines = []
+    monkeypatch.setattr(firewall, "NfTables", missing)
+    monkeypatch.setattr(firewall.log, "warning", lines.append)
+    firewall.Firewall().write("keepalived", SimpleNamespace(dropped=dropped, vmacs=vmacs))
+    assert [line.rpartition(": ")[2] for line in lines] == effects
