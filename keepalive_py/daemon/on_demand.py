@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import ClassVar
 
 from keepalive_py.component import Component
@@ -11,6 +11,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.status.snapshot import SnapshotContext
 from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
+from keepalive_py.vrrp.component import VrrpComponent
 
 
 class OnDemand(Component):
@@ -55,3 +56,19 @@ class Snmp(OnDemand):
     def on_events(self, events: Sequence[Event]) -> None:
         if self.feature is not None:
             self.feature.on_events(events)
+
+
+class Dbus(OnDemand):
+    """`actions` are the methods of the daemon's object, by name."""
+
+    name: ClassVar[str] = "dbus"
+
+    def __init__(self, context: SnapshotContext, actions: Mapping[str, Callable[[], None]]) -> None:
+        self._context, self._actions = context, actions
+
+    def create(self, config: Config) -> Component | None:
+        if not config.global_defs.enable_dbus:
+            return None
+        from keepalive_py.daemon.dbus_component import DbusComponent
+
+        return DbusComponent(self._context.components.get(VrrpComponent), self._actions)

@@ -27,7 +27,7 @@ from keepalive_py.control.service import ControlService
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components, create_components
 from keepalive_py.daemon.control_backend import ControlBackend, config_source
-from keepalive_py.daemon.on_demand import Snmp
+from keepalive_py.daemon.on_demand import Dbus, Snmp
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -69,6 +69,10 @@ EXIT_OK, EXIT_FATAL, EXIT_PERMISSION = 0, 1, 4
 NOT_PERMITTED: Final = {errno.EPERM, errno.EACCES}
 SIGNAL_JSON: Final = signal.SIGRTMIN + 2
 SIGNAL_CLEAR: Final = signal.SIGRTMAX - 1
+DBUS_METHODS: Final = {
+    "PrintData": signal.SIGUSR1, "PrintStats": signal.SIGUSR2, "PrintStatsClear": SIGNAL_CLEAR,
+    "ReloadConfig": signal.SIGHUP,
+}  # fmt: skip
 
 
 class DaemonRuntime:
@@ -167,6 +171,7 @@ class DaemonRuntime:
         )
         backend.config_source = config_source(self.options)
         backend.webhooks = control.webhooks.status
+        handlers = self.signal_handlers()
         context = SnapshotContext(balancer, components, self.started_at)
         components.add(
             *create_components(
@@ -174,6 +179,7 @@ class DaemonRuntime:
             ),
             BalancerProblems(balancer, self.reloader, components),
             Snmp(context, self.options),
+            Dbus(context, {name: handlers[number] for name, number in DBUS_METHODS.items()}),
             watch,
             StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.

@@ -126,6 +126,10 @@ class VrrpComponent(Component):
             values = self._trackers.values
             self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
 
+    def send_gratuitous(self, name: str) -> None:
+        if self._worker is not None:
+            self._worker.send(messages.SendGratuitous(name))
+
     def _rename(self, former: Mapping[str, str]) -> None:
         """Follow instances whose name has changed. They keep their state."""
         for name in [new for new, old in former.items() if new != old and old in self._masters]:

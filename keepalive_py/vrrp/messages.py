@@ -11,8 +11,8 @@ from keepalive_py.vrrp.protocol.trackers import TrackedObject
 
 __all__ = [
     "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat", "LowerPriorityReceived",
-    "PriorityChanged", "RequestStatus", "SpareScripts", "StateChanged", "Status", "Stop", "Stopped",
-    "TrackerValues", "YieldMastership",
+    "PriorityChanged", "RequestStatus", "SendGratuitous", "SpareScripts", "StateChanged", "Status", "Stop",
+    "Stopped", "TrackerValues", "YieldMastership",
 ]  # fmt: skip
 
 
@@ -87,6 +87,13 @@ class YieldMastership:
     """These instances hand their addresses over to another node, each for its reason. Others take part."""
 
     reasons: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class SendGratuitous:
+    """Announce the addresses of this instance once, if it is master."""
+
+    instance: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,6 +64,10 @@ class VrrpProcess:
             self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):
             self.speaker.yield_mastership(message.reasons)
+        elif isinstance(message, messages.SendGratuitous):
+            port = self.speaker.ports.get(message.instance)
+            if port is not None and port.router.state is RouterState.MASTER:
+                port.router.host.send_gratuitous(port.router, 1)
         elif isinstance(message, messages.RequestStatus):
             self._send_status(message)
 

@@ -23,7 +23,7 @@ LAYERS = {
     "services": {
         "checkers", "probing", "bfd", "track_file", "notify", "sessions", "dataplane", "control", "node",
     },
-    "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "snmp"},
+    "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "snmp", "dbus"},
     "daemon": {"daemon"},
     "programs": {"cli", "testing", "lab", "pytest_plugin", "__main__"},
 }  # fmt: skip

@@ -24,7 +24,7 @@ __all__ = ["NO_EFFECT_GLOBALS", "UNSUPPORTED_GLOBALS"]
 
 
 DOC: Final = "Belongs to a part of keepalived that does not exist here."
-WHY: Final = "it is for D-Bus, iptables, or for buffers and limits that are not needed here"
+WHY: Final = "it is for iptables, or for buffers and limits that are not needed here"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +41,12 @@ class UnsupportedValue(Kind):
 
 
 _MAY_BE_EMPTY = """
-    dbus_no_interface_name enable_dbus nftables_ifindex
+    nftables_ifindex
     process_monitor_rcv_bufs_force bfd_no_swap vrrp_ipsets vrrp_iptables
     vrrp_netlink_cmd_rcv_bufs_force vrrp_netlink_monitor_rcv_bufs_force bfd_process_name
 """
 _ERROR_WHEN_EMPTY = """
-    bfd_cpu_affinity bfd_priority bfd_rt_priority dbus_service_name iproute_etc_dir
+    bfd_cpu_affinity bfd_priority bfd_rt_priority iproute_etc_dir
     iproute_usr_dir process_monitor_rcv_bufs vrrp_netlink_cmd_rcv_bufs
     vrrp_netlink_monitor_rcv_bufs vrrp_rx_bufs_multiplier vrrp_rx_bufs_policy
 """

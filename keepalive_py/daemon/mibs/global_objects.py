@@ -33,7 +33,7 @@ GLOBALS: Final[Columns[GlobalDefs]] = {
     6: (INTEGER, lambda defs: truth(defs.lvs_flush)),
     7: (INTEGER, lambda _: 1),  # counters have 64 bits
     8: (STRING, lambda defs: defs.net_namespace or ""),
-    9: (INTEGER, lambda _: 2),  # D-Bus
+    9: (INTEGER, lambda defs: truth(defs.enable_dbus)),
     10: (INTEGER, lambda defs: truth(defs.dynamic_interfaces)),
     11: (INTEGER, lambda defs: FLUSHES[defs.lvs_flush_on_stop.name]),
 }

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.config.schema.declarations import OnDuplicate, OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import Flag, Seconds, Text
+from keepalive_py.config.schema.global_value_types import OptionalWord
+from keepalive_py.config.schema.value_types import Flag, Seconds, Text, Word
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["SNMP_PARTS", "MonitoringSettings"]
@@ -61,6 +62,23 @@ class MonitoringSettings:
         unit="s",
         since="after 2.2.7",
         doc="The same: all counters are read together, so the shorter interval counts.",
+    )
+    enable_dbus: bool = keyword(
+        "enable_dbus", Flag(), default=False, doc="Put the VRRP instances on the system bus."
+    )
+    dbus_service_name: str = keyword(
+        "dbus_service_name",
+        Word(),
+        default="org.keepalived.Vrrp1",
+        on_missing=OnMissingValue.ERROR,
+        doc="Name on the bus.",
+    )
+    dbus_no_interface_name: str = keyword(
+        "dbus_no_interface_name",
+        OptionalWord("none"),
+        default="none",
+        since="after 2.2.7",
+        doc="Stands for the interface in the path of an instance that has none.",
     )
 
     def snmp_parts(self) -> frozenset[str]:

@@ -1,0 +1,90 @@
+"""D-Bus in the daemon: which instances are on the bus, and their states."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.net import Family
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.component import VrrpComponent
+
+if TYPE_CHECKING:
+    from keepalive_py.dbus.service import BusService
+
+
+class DbusComponent(Component):
+    """`actions` are the methods of the daemon's object, by name."""
+
+    name: ClassVar[str] = "dbus"
+
+    def __init__(self, vrrp: VrrpComponent, actions: Mapping[str, Callable[[], None]]) -> None:
+        self._vrrp, self._actions = vrrp, actions
+        self._service: BusService | None = None
+        self._is_reloading = False
+        self._missing: Problem | None = None
+        vrrp.observers.append(self._on_vrrp)
+
+    async def prepare(self, config: Config) -> None:
+        defs = config.global_defs
+        name = defs.dbus_service_name if defs.enable_dbus and config.vrrp_instances else None
+        self._is_reloading = self._service is not None and self._service.name == name
+        if not self._is_reloading:
+            await self.close(keep_table=True)
+            self._missing = None
+            self._service = self._start(name) if name else None
+        if self._service is not None:
+            self._service.use_instances(
+                (
+                    each.name,
+                    each.interface or defs.dbus_no_interface_name,
+                    each.virtual_router_id,
+                    6 if each.family is Family.INET6 else 4,
+                )
+                for each in config.vrrp_instances.values()
+            )
+            if not self._is_reloading:
+                self._on_instances(self._vrrp.status().get("instances", ()))
+
+    def _start(self, name: str) -> BusService | None:
+        try:
+            from keepalive_py.dbus.service import BusService
+        except ImportError as error:
+            remedy = "pip install 'keepalive_py[dbus]', and reload"
+            self._missing = Problem("dbus_unavailable", "D-Bus needs dbus-fast", name, str(error), remedy)
+            log.warning(str(self._missing))
+            return None
+        return BusService(name, self._actions, self._vrrp.send_gratuitous)
+
+    async def configure(self, config: Config) -> None:
+        if self._service is not None and self._is_reloading:
+            self._service.vrrp.reloaded()
+
+    def problems(self) -> Iterator[Problem]:
+        if self._missing is not None:
+            yield self._missing
+        if self._service is not None and self._service.error:
+            remedy = "start the bus with a policy that allows the name, or set another `dbus_service_name`"
+            yield Problem(
+                "dbus_unavailable", "not on the bus", self._service.name, self._service.error, remedy
+            )
+
+    async def close(self, *, keep_table: bool) -> None:
+        service, self._service = self._service, None
+        if service is not None:
+            await service.close()
+
+    def _on_vrrp(self, message: object) -> None:
+        if isinstance(message, messages.StateChanged) and self._service is not None:
+            self._service.on_state(message.instance, message.state)
+        elif isinstance(message, messages.Status):  # instances that continue report no change
+            self._on_instances(message.instances.values())
+
+    def _on_instances(self, instances: Iterable[Mapping[str, Any]]) -> None:
+        if self._service is not None:
+            for status in instances:
+                self._service.on_state(status["instance"], status["state"])

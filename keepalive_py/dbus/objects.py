@@ -1,0 +1,75 @@
+"""The two interfaces. dbus-fast reads their signatures from the annotations."""
+
+from collections.abc import Callable, Mapping
+from typing import Annotated, Final
+
+from dbus_fast import PropertyAccess
+from dbus_fast.annotations import DBusSignature, DBusStr, DBusUInt32
+from dbus_fast.service import ServiceInterface, dbus_method, dbus_property, dbus_signal
+
+STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 98}
+
+
+class Vrrp(ServiceInterface):
+    """`actions` are by the name of the method."""
+
+    def __init__(self, actions: Mapping[str, Callable[[], None]]) -> None:
+        super().__init__("org.keepalived.Vrrp1.Vrrp")
+        self._actions = actions
+
+    @dbus_method("PrintData")
+    def print_data(self) -> None:
+        self._actions["PrintData"]()
+
+    @dbus_method("PrintStats")
+    def print_statistics(self) -> None:
+        self._actions["PrintStats"]()
+
+    @dbus_method("PrintStatsClear")
+    def print_and_clear_statistics(self) -> None:
+        self._actions["PrintStatsClear"]()
+
+    @dbus_method("ReloadConfig")
+    def reload(self) -> None:
+        self._actions["ReloadConfig"]()
+
+    @dbus_signal("VrrpStarted")
+    def started(self) -> None:
+        pass
+
+    @dbus_signal("VrrpReloaded")
+    def reloaded(self) -> None:
+        pass
+
+    @dbus_signal("VrrpStopped")
+    def stopped(self) -> None:
+        pass
+
+
+class Instance(ServiceInterface):
+    def __init__(self, instance: str, send_gratuitous: Callable[[str], None]) -> None:
+        super().__init__("org.keepalived.Vrrp1.Instance")
+        self.instance, self.state = instance, "INIT"
+        self._send_gratuitous = send_gratuitous
+
+    def change(self, state: str) -> None:
+        if state != self.state and state in STATES:
+            self.state = state
+            self.status_changed()
+            self.emit_properties_changed({"State": (STATES[state], state.capitalize())})
+
+    @dbus_method("SendGarp")
+    def send_gratuitous(self) -> None:
+        self._send_gratuitous(self.instance)
+
+    @dbus_signal("VrrpStatusChange")
+    def status_changed(self) -> DBusUInt32:
+        return STATES[self.state]
+
+    @dbus_property(PropertyAccess.READ, "Name")
+    def name_property(self) -> DBusStr:
+        return self.instance.encode("utf-8", "backslashreplace").decode()
+
+    @dbus_property(PropertyAccess.READ, "State")
+    def state_property(self) -> Annotated[tuple[int, str], DBusSignature("(us)")]:
+        return STATES[self.state], self.state.capitalize()

@@ -1,0 +1,106 @@
+"""The connection to the system bus: owns the name, exports the objects, and connects again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from dbus_fast import BusType, NameFlag, RequestNameReply
+from dbus_fast.aio import MessageBus
+
+from keepalive_py.dbus.objects import Instance, Vrrp
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait
+
+ROOT: Final = "/org/keepalived/Vrrp1"
+TIMEOUT: Final = 10.0  # s
+RETRY_INTERVAL: Final = 1.0  # s
+CLOSE_TIMEOUT: Final = 1.0  # s for the last signals
+
+
+def instance_path(interface: str, router_id: int, ip_version: int) -> str:
+    return f"{ROOT}/Instance/{re.sub('[^A-Za-z0-9]', '_', interface) or '_'}/{router_id}/IPv{ip_version}"
+
+
+class BusService:
+    """Serves from its creation until `close`. `error` says why it is not on the bus."""
+
+    def __init__(
+        self, name: str, actions: Mapping[str, Callable[[], None]], send_gratuitous: Callable[[str], None]
+    ) -> None:
+        self.name, self.error = name, ""
+        self.vrrp = Vrrp(actions)
+        self._send_gratuitous = send_gratuitous
+        self._by_path: dict[str, Instance] = {}
+        self._by_name: dict[str, Instance] = {}
+        self._bus: MessageBus | None = None  # that has the objects
+        self._task = asyncio.create_task(self._run(), name="dbus")
+
+    def use_instances(self, instances: Iterable[tuple[str, str, int, int]]) -> None:
+        """Each is a name and the arguments of `instance_path`. Of those with one path, the first gets it."""
+        names: dict[str, str] = {}
+        for name, interface, router_id, ip_version in instances:
+            names.setdefault(instance_path(interface, router_id, ip_version), name)
+        for path in self._by_path.keys() - names.keys():
+            del self._by_path[path]
+            if self._bus is not None:
+                self._bus.unexport(path)
+        for path, name in names.items():
+            if path not in self._by_path:
+                self._by_path[path] = Instance(name, self._send_gratuitous)
+                if self._bus is not None:
+                    self._bus.export(path, self._by_path[path])
+            self._by_path[path].instance = name
+        self._by_name = {each.instance: each for each in self._by_path.values()}
+
+    def on_state(self, instance: str, state: str) -> None:
+        if instance in self._by_name:
+            self._by_name[instance].change(state)
+
+    async def close(self) -> None:
+        if self._bus is not None:
+            with contextlib.suppress(Exception):  # the answer shows that the bus has all signals
+                self.vrrp.stopped()
+                await asyncio.wait_for(self._bus.release_name(self.name), CLOSE_TIMEOUT)
+        await cancel_and_wait([self._task])
+
+    async def _run(self) -> None:
+        while True:
+            try:
+                await self._connect_and_serve()
+                text = "the connection was closed"
+            except Exception as error:  # those of dbus-fast have no common class
+                text = str(error) or ("no answer" if isinstance(error, TimeoutError) else "the bus has gone")
+            if not self.error:
+                log.warning(f"D-Bus: cannot serve {self.name}: {text}")
+            self.error = text
+            await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _connect_and_serve(self) -> None:
+        bus = MessageBus(bus_type=BusType.SYSTEM)
+        try:
+            async with asyncio.timeout(TIMEOUT):
+                await bus.connect()
+                self._bus = bus  # the objects come before the name, for clients that wait for it
+                for path, each in ((f"{ROOT}/Vrrp", self.vrrp), *self._by_path.items()):
+                    bus.export(path, each)
+                reply = await bus.request_name(self.name, NameFlag.DO_NOT_QUEUE)
+            if reply is not RequestNameReply.PRIMARY_OWNER:
+                raise KeepaliveError("another program has the name")
+            self.error = ""
+            log.info(f"D-Bus: serving {self.name}")
+            self.vrrp.started()
+            for instance in self._by_path.values():
+                if instance.state != "INIT":
+                    instance.status_changed()
+            await bus.wait_for_disconnect()  # type: ignore[no-untyped-call]
+        finally:
+            self._bus = None
+            if bus.connected:
+                bus.disconnect()
+                with contextlib.suppress(Exception):
+                    await bus.wait_for_disconnect()  # type: ignore[no-untyped-call]
