@@ -17,6 +17,7 @@ from keepalive_py.lab.waiting import eventually
 
 OURS = Path(sys.executable).with_name("keepalive-py")
 THEIRS = Path(os.environ.get("KEEPALIVED") or shutil.which("keepalived") or "/usr/sbin/keepalived")
+CENTREON = "/usr/lib/nagios/plugins/centreon_plugins.pl"
 K, V2, V3 = ".1.3.6.1.4.1.9586.100.5", ".1.3.6.1.2.1.68", ".1.3.6.1.2.1.207"
 CONFIG = """
 global_defs {;router_id node1;script_user root;snmp_socket unix:HOME/agentx;enable_traps;}
@@ -36,7 +37,7 @@ authentication {;auth_type PASS;auth_pass secret;};virtual_ipaddress {;192.0.2.4
 """
 SERVERS = """
 track_file down {;file HOME/down;init_file 0;weight 0;}
-virtual_server_group pair {;192.0.2.50-51 80;}
+virtual_server_group pair {;192.0.2.50-51 80;fwmark 5;}
 virtual_server 192.0.2.10 80 {;lb_algo wrr;lb_kind NAT;protocol TCP;snmp_name web;sorry_server 192.0.2.109 80
 real_server 192.0.2.101 80 {;weight 3;snmp_name one;FILE_CHECK {;track_file down;};}
 real_server 192.0.2.102 80 {;weight 1;};}
@@ -170,9 +171,24 @@ def test_the_traps_of_vrrp_are_those_of_keepalived(nodes):
     )
 
 
+def test_the_check_of_centreon_says_the_same_of_both(nodes):
+    words = "--plugin=apps::keepalived::snmp::plugin --mode=vrrp-status --hostname=127.0.0.1 --verbose"
+    words += " --snmp-community=test --snmp-version=2c --snmp-timeout=20"
+
+    for _ in range(2):  # the first run only saves the states
+        checks = [
+            node.spawn("centreon", CENTREON, *words.split(), f"--statefile-dir={node.home}") for node in nodes
+        ]
+        assert checks[0].wait(60) == checks[1].wait(60)
+
+    ours, theirs = (node.log("centreon") for node in nodes)
+    assert ours == theirs
+    assert "master" in ours
+
+
 def test_servers_have_their_rows_and_traps(ours):
     expected = {
-        "1.1.2.1": 'STRING: "pair"', "2.1.2.1.1": "INTEGER: 3", "2.1.7.1.1": "Hex-STRING: C0 00 02 33",
+        "1.1.2.1": 'STRING: "pair"', "2.1.3.1.1": "Gauge32: 5", "2.1.7.1.2": "Hex-STRING: C0 00 02 33",
         "3.1.2.2": "INTEGER: 3", "3.1.8.2": "INTEGER: 2", "3.1.9.1": "INTEGER: 2", "3.1.21.1": "Gauge32: 2",
         "3.1.30.1": "Counter64: 0", "3.1.71.1": 'STRING: "web"', "4.1.2.1.1": "INTEGER: 2",
         "4.1.4.1.2": "Hex-STRING: C0 00 02 65", "4.1.7.1.2": "INTEGER: 3", "4.1.55.1.2": 'STRING: "one"',

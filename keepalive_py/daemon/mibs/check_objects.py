@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from keepalive_py.config.blocks.virtual_server import SorryServer
-from keepalive_py.config.blocks.virtual_server_group import GroupMember
+from keepalive_py.config.blocks.virtual_server_group import GroupMember, VirtualServerGroup
 from keepalive_py.config.model import GlobalDefs, RealServer
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.mibs.common import (
@@ -252,6 +252,11 @@ def _is_single(member: GroupMember) -> bool:
     return member.addresses is not None and member.addresses.first == member.addresses.last
 
 
+def _members(group: VirtualServerGroup) -> list[GroupMember]:
+    """Firewall marks come first."""
+    return sorted(group.members, key=lambda member: member.addresses is not None)
+
+
 def _servers(service: Service) -> list[Server]:
     """The sorry server is the first."""
     sorry = [Server(service, service.vs.sorry_server, None)] if service.vs.sorry_server else []
@@ -263,7 +268,7 @@ def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Column]:
     groups, defs = context.config.groups, context.config.global_defs
     return [
         *table((*CHECK, 1, 1), numbered(groups), {2: (STRING, str)}),
-        *table((*CHECK, 2, 1), nested(group.members for group in groups.values()), MEMBERS),
+        *table((*CHECK, 2, 1), nested(map(_members, groups.values())), MEMBERS),
         *table(SERVICE_ENTRY, numbered(services), SERVICES),
         *table(SERVER_ENTRY, nested(map(_servers, services)), SERVERS, {WEIGHT: set_weight}),
         *table((*CHECK, 6), {SCALAR: defs}, SYNC_DAEMON),

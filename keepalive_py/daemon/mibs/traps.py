@@ -58,7 +58,8 @@ def has_trap(event: events.Event) -> bool:
 
 
 def of_event(event: events.Event, service: Service) -> Trap:
-    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, 3, 4, 5, 6, 7, 8)
+    place = (5, 6, 7) if service.vs.endpoint else (3, 4)
+    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, *place, 8)
     counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)
     if isinstance(event, events.ServerEvent):
         server = variables(SERVER_ENTRY, SERVERS, Server(service, event.rs, None), 3, 4, 5)
