@@ -1,7 +1,7 @@
 """The steps of the image test, performed inside the image.
 
     guest.py install COMMANDS PACKAGE NEWER-PACKAGE    until the node is ready for its first reboot
-    guest.py reboot
+    guest.py reboot PACKAGE-OF-LINKS
 
 A line `@@ {JSON}` is one step: its name, what it cost the clients, and what else the test wants to see.
 """
@@ -198,7 +198,7 @@ def install(commands: str, package: str, newer: str) -> None:
     CONFIG.write_text(CONFIG.read_text().replace("priority 150", "priority 255"))
 
 
-def reboot() -> None:
+def reboot(links: str) -> None:
     def wait_connections(since: float) -> None:
         wait_until(
             lambda: any(
@@ -235,10 +235,27 @@ def reboot() -> None:
     report("VRRP by keepalived", status=done.returncode, servers_before=empty, **measure(start))
     time.sleep(CLIENT_TIMEOUT)  # for connections that began before the address was there
 
+    run("ip", "address", "add", f"{VIRTUAL_ADDRESS}/32", "dev", "lo")
+    run("systemctl", "stop", "keepalived")
+    with step("install the links") as facts:
+        before = process()
+        done = run("apt-get", "install", "--yes", links)
+        facts |= {
+            "status": done.returncode,
+            "output": done.stdout[-2000:],
+            "before": before,
+            "after": process(),
+        }
+    active = []
+    for action in ("stop", "start"):
+        run("systemctl", action, "keepalived")
+        active.append(output("systemctl", "is-active", UNIT))
+    report("as keepalived", active=active, version=output("keepalived", "--version"), **process())
+
     with step("remove") as facts:
         done = run("apt-get", "remove", "--yes", UNIT)
         facts |= {"status": done.returncode, "output": done.stdout[-2000:], "servers": servers_in_table()}
-    done = run("apt-get", "purge", "--yes", UNIT)
+    done = run("apt-get", "purge", "--yes", UNIT, f"{UNIT}-keepalived")
     left = output("find", "/etc", "/usr", "/var/lib", "/run", "-xdev", "-name", "*keepalive[-_]py*")
     report("purge", status=done.returncode, output=done.stdout[-2000:], left=left)
 

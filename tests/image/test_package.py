@@ -88,7 +88,7 @@ def run_in_tree(machine: Path, commands: str) -> str:
 def packages(machine: Path) -> tuple[Path, Path]:
     """Build the package with the README's command. The second is the same with a higher version."""
     run_in_tree(machine, BUILD.splitlines()[0])
-    (package,) = (machine / "root/root/keepalive_py/dist").glob("*.deb")
+    (package,) = (machine / "root/root/keepalive_py/dist").glob("keepalive-py_*.deb")
     tree, newer = machine / "newer", machine / "newer.deb"
     subprocess.run(["dpkg-deb", "--raw-extract", package, tree], check=True)
     control = tree / "DEBIAN/control"
@@ -129,12 +129,13 @@ def test_the_package_is_installed_upgraded_and_removed_under_load(
     machine: Path, packages: tuple[Path, Path], capsys: pytest.CaptureFixture[str]
 ) -> None:
     package, newer = (f"/host{path}" for path in packages)
+    (links,) = packages[0].parent.glob("keepalive-py-keepalived_*.deb")
     commands = [BUILD.splitlines()[1], CONFIGURE, PREPARE, START, REAL_SERVER, REPLACE]
     (machine / "commands.json").write_text(json.dumps(commands))
     with capsys.disabled():
         print()
         steps = boot(machine, "install", f"/host{machine}/commands.json", package, newer)
-        steps |= boot(machine, "reboot")
+        steps |= boot(machine, "reboot", f"/host{links}")
 
     assert steps["install"]["active"] == "inactive"
     assert steps["start"]["status"] == 0, steps["start"]["output"]
@@ -160,5 +161,10 @@ def test_the_package_is_installed_upgraded_and_removed_under_load(
     assert steps["VRRP by keepalived"]["servers_before"] == 0
     for name in ("reboot", "VRRP by keepalived"):  # the table comes before the virtual address
         assert steps[name]["refused"] == 0, steps[name]
+    assert_unnoticed(steps["install the links"])
+    assert steps["install the links"]["before"] == steps["install the links"]["after"]
+    assert steps["as keepalived"]["version"].startswith("Keepalived v2.")
+    assert steps["as keepalived"]["active"] == ["inactive", "active"]
+    assert steps["as keepalived"]["name"] == "keepalived"
     assert steps["purge"]["status"] == 0
     assert steps["purge"]["left"] == ""
