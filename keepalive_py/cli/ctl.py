@@ -64,7 +64,7 @@ GROUPS = {
     "cluster": "show and change all nodes of a cluster",
     "cluster config": "publish and compare the configuration file that the nodes share",
     "announcer": "show and withdraw announced virtual addresses, feed routing daemons",
-    "toa": "load and test the kernel modules that give a real server the client's address",
+    "toa": "load and test the program or module that gives a real server the client's address",
     "lab": "build a test cluster in network namespaces of this machine",
 }
 

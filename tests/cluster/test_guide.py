@@ -1,4 +1,4 @@
-"""The files of docs/cluster.md for three machines, with their addresses on loopback."""
+"""The files of docs/etcd.md for three machines, with their addresses on loopback."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from lab.cluster_nodes import Nodes
 from until import until
 
-GUIDE = (Path(__file__).parents[2] / "docs/cluster.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs/etcd.md").read_text()
 ENDPOINT = r"(?m)^ +endpoint http://10\.2\.0\.(\d):2379$"
 
 
