@@ -1,14 +1,12 @@
 """Two hundred clients that mean ill, beside checks that must not notice.
 
-The daemon runs in a process of its own. What is asserted always is the processor time that a turn of its loop
-takes. How late probes begin also depends on who else uses the machine: it is asserted when the machine let
-the daemon run, which the kernel tells (schedstat).
+The daemon runs in a process of its own. The test asserts the processor time that a turn of its loop takes.
+How late probes begin also depends on who else uses the machine: bench/busy_api.py measures that.
 """
 
 from __future__ import annotations
 
 import contextlib
-import itertools
 import json
 import socket
 import subprocess
@@ -22,10 +20,8 @@ from typing import Any
 import pytest
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
-from keepalive_py.probing.statistics import LATENESS_BOUNDS
 
 TURN_LIMIT = 0.05  # seconds of processor time
-LAG_LIMIT = 0.05  # seconds that 99 of 100 probes may begin late
 PROBES = 2400  # that must have run while the clients were there: longer than a head may take
 CLIENTS = 260  # three fifths of them keep their connection: more than the daemon accepts
 PATIENCE = 120.0  # seconds; never waited for in vain
@@ -64,13 +60,10 @@ async def main():
     control.open(sys.argv[2])
     await asyncio.sleep(1)
     timed.longest = 0.0
-    at_first = [int(each) for each in open("/proc/self/schedstat").read().split()][:2]
     await asyncio.to_thread(sys.stdin.readline)
     found = {"longest": timed.longest, "mistakes": mistakes, "failed": engine.statistics.failed,
              "unknown": engine.statistics.unknown, "cut_off": control.server.limiter.aborted,
              "late": engine.statistics.late.counts}
-    begun = [int(each) for each in open("/proc/self/schedstat").read().split()]
-    found["ran"], found["waited"] = (now - then for now, then in zip(begun, at_first))
     print(json.dumps(found), flush=True)
     await control.close()
     await daemon.end()
@@ -179,28 +172,21 @@ def accept_all(listening: socket.socket) -> None:
             listening.accept()[0].close()
 
 
-def percentile(share: float, counts: list[int]) -> float:
-    """The upper bound of the class that has it."""
-    sums = itertools.accumulate(counts)
-    bounds = (*LATENESS_BOUNDS, float("inf"))
-    return next(bound for bound, below in zip(bounds, sums, strict=True) if below >= share * sum(counts))
-
-
-@pytest.mark.slow
-def test_checks_do_not_notice(tmp_path: Path) -> None:
-    with daemon(tmp_path) as (child, path):
+def run_among_clients(directory: Path) -> dict[str, Any]:
+    with daemon(directory) as (child, path):
         client = Client(path, timeout=10.0)
         before = started(client)
         with Hostile(path):
             while started(client) < before + PROBES:
                 time.sleep(0.2)
         out, _ = child.communicate("end\n", timeout=PATIENCE)
-    found: dict[str, Any] = json.loads(out)
+    return dict(json.loads(out))
+
+
+@pytest.mark.slow
+def test_checks_do_not_notice(tmp_path: Path) -> None:
+    found = run_among_clients(tmp_path)
     assert found["mistakes"] == []
     assert (found["failed"], found["unknown"]) == (0, 0)
     assert found["cut_off"] > 0  # slow clients, and idle ones that made room
-    lag = percentile(0.99, found["late"])
-    share = found["waited"] / found["ran"]
-    print(f"99 of 100 probes began within {lag * 1000:g} ms; the daemon waited {share:.0%} of what it ran")
-    assert lag <= LAG_LIMIT or share > 0.5
     assert found["longest"] <= TURN_LIMIT
