@@ -6,8 +6,10 @@ from pathlib import Path
 
 from lab.chain import VIP, Chain, ask, service
 
+from keepalive_py.lab import daemons
 from keepalive_py.lab.waiting import equal, eventually
 
+daemons.LIMIT = 300  # seconds; the processor is emulated, and a start takes 20 when it has a core for itself
 FOREIGN = """table ip office { flowtable fast { hook ingress priority 0; devices = { up, down }; };
     chain forward { type filter hook forward priority 0; %s flow add @fast; }; }"""
 
