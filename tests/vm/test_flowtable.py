@@ -9,9 +9,11 @@ HERE = Path(__file__).parent
 
 
 def test_flowtables_and_the_size_of_ipvs():
+    memory = "3G"  # the kernel limits the hash table by the memory: with 2 GB it has half the size
     done = subprocess.run(
         [HERE / "boot", sys.executable, HERE / "flowtable_guest.py"],
-        env=os.environ | {"PYTHONPATH": str(HERE.parent)}, capture_output=True, text=True, timeout=1000,
+        env=os.environ | {"PYTHONPATH": str(HERE.parent), "MEM": memory},
+        capture_output=True, text=True, timeout=1000,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     assert "(size=1048576)" in done.stdout
