@@ -43,6 +43,7 @@ def kernel(monkeypatch):
     monkeypatch.setattr(component, "is_forwarding_off", lambda family: True)
     monkeypatch.setattr(component, "read_sample", lambda dataplane: [])
     monkeypatch.setattr(component, "INSPECTION_INTERVAL", 1e6)
+    monkeypatch.setattr("keepalive_py.dataplane.nftables.component._write", lambda block, services: [])
     dataplane = MemoryDataplane()
     dataplane.name = "nftables"
     return dataplane
