@@ -34,6 +34,7 @@ def isolate(*, as_root: bool = True) -> None:
     outside = os.open(OWN_NAMESPACE, os.O_RDONLY)
     try:
         if os.geteuid() != 0:
+            os.environ.setdefault("LOGNAME", str(os.geteuid()))  # else pytest takes root's temporary folder
             namespaces.enter_new_user(as_root=as_root)
         namespaces.enter_new()
     except OSError:
