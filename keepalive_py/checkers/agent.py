@@ -52,6 +52,7 @@ IGNORED_PREFIX: Final = "maxconn:"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "AGENT_CHECK"
+    SUMMARY: ClassVar[str] = "Ask an agent on the server for its state and weight."
     SINCE: ClassVar[str] = "ours"
     DEFAULTS: ClassVar = {"retry": 0}
 

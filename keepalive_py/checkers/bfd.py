@@ -36,6 +36,7 @@ class BfdMessages(CheckMessages):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BfdCheck(CheckConfig):
     KIND: ClassVar[str] = "BFD_CHECK"
+    SUMMARY: ClassVar[str] = "Follow the state of a BFD session."
     NAMES_A_BLOCK: ClassVar[bool] = True
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = BfdMessages()

@@ -67,6 +67,7 @@ class DnsMessages(CheckMessages):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DnsCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "DNS_CHECK"
+    SUMMARY: ClassVar[str] = "Send a DNS query."
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = DnsMessages()
     DEFAULTS: ClassVar = {"retry": 3, "delay_before_retry": SameAs("delay_loop")}

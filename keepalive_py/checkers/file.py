@@ -88,6 +88,7 @@ class FileCheck(CheckConfig):
     """The FILE_CHECK block. `weight` and `reverse` default to those of the track_file."""
 
     KIND: ClassVar[str] = "FILE_CHECK"
+    SUMMARY: ClassVar[str] = "Follow the number in a track_file."
     NAMES_A_BLOCK: ClassVar[bool] = True
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = FileMessages()
@@ -99,6 +100,7 @@ class FileCheck(CheckConfig):
             SignedWeight(),
             into="weight_line",
             on_missing=OnMissingValue.ERROR,
+            default_text="that of the track_file",
             doc="Factor for the number in the file.",
         ),
     )

@@ -71,6 +71,7 @@ class MiscCheck(CheckConfig):
     """The MISC_CHECK block."""
 
     KIND: ClassVar[str] = "MISC_CHECK"
+    SUMMARY: ClassVar[str] = "Run a command."
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = MiscMessages()
     BEHAVIOUR: ClassVar = CheckBehaviour(reports_first_success=True)
@@ -96,7 +97,10 @@ class MiscCheck(CheckConfig):
         doc="Time limit of the command; 0: the virtual server's delay_loop.",
     )
     dynamic: bool = keyword(
-        "misc_dynamic", Flag(), default=False, doc="The exit status sets the weight (status - 2)."
+        "misc_dynamic",
+        Flag(),
+        default=False,
+        doc="An exit status of 2 or more is a success, and sets the weight to the status less 2.",
     )
     service_delay_loop: float = 60.0
 

@@ -22,6 +22,7 @@ class PingCheck(NetworkCheckConfig):
     """The PING_CHECK block: the keywords of every network check; ports have no effect."""
 
     KIND: ClassVar[str] = "PING_CHECK"
+    SUMMARY: ClassVar[str] = "Send an ICMP echo request."
     MESSAGES: ClassVar = ConnectionMessages("ICMP", "ICMP CHECK", "ICMP CHECK")
     PORTLESS: ClassVar[bool] = True
 

@@ -22,7 +22,7 @@ def proxy_keyword() -> Any:
         default=None,
         since="ours",
         on_missing=OnMissingValue.ERROR,
-        doc="Begin the connection with a header of the PROXY protocol.",
+        doc="Send a PROXY header first: v1 with the addresses of the check, v2 with the command LOCAL.",
     )
 
 

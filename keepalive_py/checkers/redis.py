@@ -25,6 +25,7 @@ MAX_REPLY_BYTES: Final = 512
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RedisCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "REDIS_CHECK"
+    SUMMARY: ClassVar[str] = "Send PING to a Redis server."
     SINCE: ClassVar[str] = "ours"
 
     username: str = keyword(

@@ -68,6 +68,7 @@ class SmtpMessages(CheckMessages):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SmtpCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "SMTP_CHECK"
+    SUMMARY: ClassVar[str] = "Greet a mail server."
     MESSAGES: ClassVar = SmtpMessages()
     BEHAVIOUR: ClassVar = CheckBehaviour(rules=RETRYING_WHILE_DOWN, retries_used_at_start=False)
 

@@ -23,11 +23,12 @@ class TcpCheck(NetworkCheckConfig):
     """The TCP_CHECK block."""
 
     KIND: ClassVar[str] = "TCP_CHECK"
+    SUMMARY: ClassVar[str] = "Open a TCP connection."
     MESSAGES: ClassVar = ConnectionMessages("TCP", "TCP_CHECK", "TCP CHECK")
 
     half_open: bool = keyword(
         "half_open", Flag(), default=False, since="ours",
-        doc="Do not complete the connection, which halves the CPU time. Needs CAP_NET_RAW.",
+        doc="Do not complete the connection, which saves CPU time. Needs CAP_NET_RAW.",
     )  # fmt: skip
     proxy_protocol: int | None = proxy_keyword()
 

@@ -34,6 +34,7 @@ ADDRESSES: Final = re.compile(rb"[0-9A-Fa-f:.]{2,45}")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToaCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "TOA_CHECK"
+    SUMMARY: ClassVar[str] = "Test that the server sees the client's address."
     SINCE: ClassVar[str] = "ours"
 
     layout: str = keyword(

@@ -33,6 +33,7 @@ MAX_PAYLOAD_BYTES: Final = 65535
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UdpCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "UDP_CHECK"
+    SUMMARY: ClassVar[str] = "Send a UDP datagram."
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = ConnectionMessages("UDP", "UDP_CHECK", "UDP CHECK")
 

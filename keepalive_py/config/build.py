@@ -150,7 +150,7 @@ def _check_keyword(registry: Registry, kind: str) -> Keyword:
     return Keyword(
         kind,
         Block(config, deferred=True),
-        doc="A check; see its own table.",
+        doc=config.SUMMARY,
         since=config.SINCE,
         repeated=True,
         into="checks",

@@ -251,7 +251,9 @@ class HttpCheckConfig(NetworkCheckConfig):
     fast_recovery: bool = keyword(
         "fast_recovery", Switch(), default=False, doc="While down, request the next url without delay."
     )
-    headers: tuple[Secret, ...] = header_keyword("A header of the requests.")
+    headers: tuple[Secret, ...] = header_keyword(
+        "A header of the requests; it can replace User-Agent and Connection. No output shows it."
+    )
     proxy_protocol: int | None = proxy_keyword()
     urls: tuple[Url, ...] = ()
 
@@ -273,9 +275,12 @@ class HttpGet(HttpCheckConfig):
     """The HTTP_GET block."""
 
     KIND: ClassVar[str] = "HTTP_GET"
+    SUMMARY: ClassVar[str] = "Request pages by HTTP."
     MESSAGES: ClassVar = HttpMessages("HTTP_CHECK")
 
-    urls: tuple[Url, ...] = keyword("url", Block(Url), repeated=True, default=(), doc="A request.")
+    urls: tuple[Url, ...] = keyword(
+        "url", Block(Url), repeated=True, default=(), doc="A request; all of them have to pass."
+    )
 
 
 class Request:

@@ -41,6 +41,7 @@ class SslGet(HttpCheckConfig):
     """The SSL_GET block."""
 
     KIND: ClassVar[str] = "SSL_GET"
+    SUMMARY: ClassVar[str] = "Request pages by HTTPS."
     MESSAGES: ClassVar = HttpMessages("SSL_CHECK")
 
     tls_compliant: bool = keyword(
@@ -51,7 +52,7 @@ class SslGet(HttpCheckConfig):
         Switch(),
         default=False,
         since="ours",
-        doc="Require a valid certificate for sni_name, else the virtualhost, else the address.",
+        doc="Require TLS 1.2 and a valid certificate for sni_name, else the virtualhost, else the address.",
     )
     tls_ca: str | None = keyword(
         "tls_ca",
@@ -59,9 +60,12 @@ class SslGet(HttpCheckConfig):
         default=None,
         since="ours",
         on_missing=OnMissingValue.ERROR,
-        doc="File with the CA certificates for tls_verify; by default `ca` of SSL, else those of the system.",
+        doc="File with the CA certificates for tls_verify; by default `ca` of SSL, else those of the "
+        "system. A reload reads it again. While it cannot be read, servers keep their state.",
     )
-    urls: tuple[SslUrl, ...] = keyword("url", Block(SslUrl), repeated=True, default=(), doc="A request.")
+    urls: tuple[SslUrl, ...] = keyword(
+        "url", Block(SslUrl), repeated=True, default=(), doc="A request; all of them have to pass."
+    )
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:

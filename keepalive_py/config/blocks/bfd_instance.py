@@ -151,6 +151,7 @@ class BfdInstance:
             "weight",
             WeightLine(253),
             into="weight_line",
+            default_text="0",
             doc="Change of VRRP priorities; with 0 the loss of the session is a fault.",
         ),
         extra_keyword("vrrp", Flag(), doc="Use the session for VRRP. Not required."),

@@ -174,7 +174,11 @@ class AnnouncedVip:
 
     address: Address
     rule: QuorumRule | None = keyword(
-        "rule", RuleKind(), default=None, doc="Number of its services that need quorum."
+        "rule",
+        RuleKind(),
+        default=None,
+        default_text="that of bgp_announcer",
+        doc="Number of services of the address that need quorum.",
     )
     services: tuple[ServiceName, ...] = keyword(
         "service",
@@ -218,7 +222,7 @@ class UplinkConfig:
     """An uplink of this node."""
 
     name: str
-    interface: str = keyword("interface", Interface(), default="", doc="Network interface.")
+    interface: str = keyword("interface", Interface(), default="", doc="Network interface of the uplink.")
     neighbour: Address | None = keyword(
         "neighbour",
         IpAddress(),

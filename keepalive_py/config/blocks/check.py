@@ -76,6 +76,7 @@ class CheckConfig:
     """
 
     KIND: ClassVar[str] = ""
+    SUMMARY: ClassVar[str] = "A health check."  # its row in the reference
     SINCE: ClassVar[str] = ""  # as of a keyword: "ours" if keepalived does not have this check
     DEFAULTS: ClassVar[Mapping[str, Any]] = {"warmup": SameAs("delay_loop")}
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (guards.FALL,)
@@ -113,7 +114,8 @@ class CheckConfig:
         default=60.0,
         inherit=True,
         unit="s",
-        doc="The first check runs at a random time within this; 0: at once.",
+        default_text="that of delay_loop",
+        doc="The first check runs within this time after the start; 0: at once.",
     )
     alpha: bool = keyword(
         "alpha", Switch(), default=False, inherit=True, doc="Start as down until the first success."

@@ -88,7 +88,7 @@ class Cluster:
         doc="File with the certificate (PEM) of this node, if etcd wants one. It must have no common name, "
         "which the JSON gateway of etcd refuses.",
     )
-    key: str = keyword("key", Text(), default="", doc="File with its private key (PEM).")
+    key: str = keyword("key", Text(), default="", doc="File with the private key (PEM) of this node.")
     user: str = keyword("user", Text(), default="", doc="User name, if etcd has authentication enabled.")
     password_file: str = keyword("password_file", Text(), default="", doc="File with the password of `user`.")
     min_announcing_nodes: int = keyword(

@@ -71,11 +71,22 @@ class ServerHead(Kind):
 
 
 CHECK_DEFAULTS: Final = (
-    extra_keyword("retry", Integer(1, UINT32), doc="Default for its checks."),
+    extra_keyword(
+        "retry",
+        Integer(1, UINT32),
+        doc="Default for the checks: failures after the first one until the server is down.",
+    ),
     *guards.COUNT_DEFAULTS,
-    extra_keyword("delay_before_retry", DELAY, unit="s", doc="Default for its checks."),
-    extra_keyword("warmup", DELAY, unit="s", doc="Default for its checks."),
-    extra_keyword("connect_timeout", TIMEOUT, unit="s", doc="Default for its checks."),
+    extra_keyword("delay_before_retry", DELAY, unit="s", doc="Default for the checks: delay before a retry."),
+    extra_keyword(
+        "warmup", DELAY, unit="s", doc="Default for the checks: time within which the first one runs."
+    ),
+    extra_keyword(
+        "connect_timeout",
+        TIMEOUT,
+        unit="s",
+        doc="Default for the checks: timeout for connecting and for each reply.",
+    ),
 )
 
 
@@ -84,7 +95,9 @@ class RealServer:
     """`endpoint` is the destination in the kernel, after keepalived's repairs of ports."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
-        extra_keyword("delay_loop", INTERVAL, unit="s", doc="Default for its checks."),
+        extra_keyword(
+            "delay_loop", INTERVAL, unit="s", doc="Default for the checks: time from one to the next."
+        ),
         *CHECK_DEFAULTS,
     )
 
@@ -109,34 +122,34 @@ class RealServer:
         "uthreshold",
         Integer(0, UINT32),
         default=0,
-        doc="Number of connections at which it gets no new ones; 0: no limit.",
+        doc="Number of connections at which the server gets no new ones; 0: no limit.",
     )
     lthreshold: int = keyword(
         "lthreshold",
         Integer(0, UINT32),
         default=0,
-        doc="Number of connections below which it gets new ones again.",
+        doc="Number of connections below which the server gets new ones again.",
     )
     inhibit_on_failure: bool = keyword(
         "inhibit_on_failure",
         Switch(),
         default=False,
         inherit=True,
-        doc="Set the weight to 0 when it fails, instead of removing it.",
+        doc="Set the weight to 0 when the server fails, instead of removing it.",
     )
     notify_up: Script | None = keyword(
         "notify_up",
         ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
-        doc="Script to run when it becomes healthy.",
+        doc="Script to run when the server becomes healthy.",
     )
     notify_down: Script | None = keyword(
         "notify_down",
         ScriptLine(lists=True),
         default=None,
         on_duplicate=OnDuplicate.REFUSED,
-        doc="Script to run when it fails.",
+        doc="Script to run when the server fails.",
     )
     alpha: bool = keyword(
         "alpha", Switch(), default=False, inherit=True, doc="Start as down until the checks have passed."
@@ -145,7 +158,7 @@ class RealServer:
         "smtp_alert",
         Switch(),
         default=True,
-        doc="Send a mail when it becomes healthy or fails; by default as in global_defs.",
+        doc="Send a mail when the server becomes healthy or fails; by default as in global_defs.",
     )
     snmp_name: str | None = keyword(
         "snmp_name", Text(alone=True), default=None, on_missing=OnMissingValue.ERROR, doc="Name in SNMP."
@@ -156,7 +169,7 @@ class RealServer:
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,
-        doc="Host header of its HTTP checks.",
+        doc="Host header of the HTTP checks of this server.",
     )
     checks: tuple[CheckConfig, ...] = ()
     unproven: bool = False  # a check with alpha cannot run on this host, so it never passes

@@ -65,7 +65,7 @@ class SessionReplication:
         default="",
         doc="File with the certificate (PEM) of this node.",
     )
-    key: str = keyword("key", Text(), default="", doc="File with its private key (PEM).")
+    key: str = keyword("key", Text(), default="", doc="File with the private key (PEM) of this node.")
     authority: str = keyword(
         "ca",
         Text(),

@@ -44,6 +44,6 @@ class SslFiles:
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,
-        doc="File with its private key.",
+        doc="File with the private key of the client certificate.",
     )
     where: Span | None = field(default=None, compare=False)

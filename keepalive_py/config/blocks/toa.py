@@ -199,7 +199,12 @@ class ToaModule:
         default="",
         doc="Variant of the module; by default derived from its name.",
     )
-    module_source: Source = keyword("source", SourceOfModule(), default=Source(), doc="Source of the module.")
+    module_source: Source = keyword(
+        "source",
+        SourceOfModule(),
+        default=Source(),
+        doc="Source of the module; `program` is the eBPF program of keepalive_py.",
+    )
     parameters: tuple[Parameter, ...] = keyword(
         "parameter", ParameterKind(), repeated=True, default=(), doc="Module parameter."
     )
@@ -208,14 +213,20 @@ class ToaModule:
         PrefixKind(),
         repeated=True,
         default=(),
-        doc="Network of balancers that `source program` believes; by default private and loopback addresses.",
+        doc="Network of balancers that `source program` believes; by default loopback, 10.0.0.0/8, "
+        "172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10 and fc00::/7.",
     )
-    optional: bool = keyword("optional", Flag(), default=False, doc="The host is healthy without it.")
+    optional: bool = keyword(
+        "optional",
+        Flag(),
+        default=False,
+        doc="The host counts as healthy even if this module does not work.",
+    )
     layouts: tuple[str, ...] | None = keyword(
         "verify",
         LayoutNames(),
         default=None,
-        doc="TCP option layouts that it must read; by default those of its flavour.",
+        doc="TCP option layouts that the module must read; by default those of its flavour.",
     )
     option_kind: int = keyword(
         "option_kind",
@@ -227,7 +238,7 @@ class ToaModule:
         "statistics",
         Text(),
         default="",
-        doc="File with its counters, if it differs from that of its flavour.",
+        doc="File with the counters of the module, if it differs from that of its flavour.",
     )
     where: Span | None = field(default=None, compare=False)
 

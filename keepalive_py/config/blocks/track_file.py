@@ -86,6 +86,7 @@ class TrackFile:
             into="weight_line",
             on_duplicate=OnDuplicate.REFUSED,
             on_missing=OnMissingValue.ERROR,
+            default_text="1",
             doc="Factor for the number in the file; with 0 any number other than 0 is a failure.",
         ),
         extra_keyword(

@@ -210,7 +210,12 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         *CHECK_DEFAULTS,
         *FLAG_KEYWORDS,
-        extra_keyword("weight", Integer(1, MAX_WEIGHT, lenient=True), doc="Default for its real servers."),
+        extra_keyword(
+            "weight",
+            Integer(1, MAX_WEIGHT, lenient=True),
+            default_text="1",
+            doc="Default weight of the real servers.",
+        ),
         extra_keyword(
             "sorry_server",
             ServerHead(),
@@ -230,6 +235,7 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
             MethodKind(),
             into="sorry_method",
             check=require_sorry_server,
+            default_text="that of the virtual server",
             doc="Forwarding method of the sorry server.",
         ),
     )
@@ -274,7 +280,7 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
         PersistenceKind(),
         default=0,
         unit="s",
-        doc="Time that a client stays with its real server.",
+        doc="Time that a client stays with its real server; 360 without a value, 0: no persistence.",
     )
     persistence_engine: str | None = keyword(
         "persistence_engine", Word(ENGINE_NAME_LIMIT), default=None, doc="Persistence engine (kernel module)."
@@ -341,7 +347,10 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
         doc="Host header of HTTP checks.",
     )
     smtp_alert: bool = keyword(
-        "smtp_alert", Switch(), default=False, doc="Send a mail when quorum is gained or lost."
+        "smtp_alert",
+        Switch(),
+        default=False,
+        doc="Send a mail when quorum is gained or lost; by default as in global_defs.",
     )
     allow_empty: bool = keyword(
         "allow_empty",

@@ -73,7 +73,15 @@ FALL: Final = extra_keyword(
 RISE: Final = Integer(1, MAX_COUNT)
 
 # Of servers and services, for their checks.
-COUNT_DEFAULTS: Final = (FALL, extra_keyword("rise", RISE, since="ours", doc="Default for its checks."))
+COUNT_DEFAULTS: Final = (
+    FALL,
+    extra_keyword(
+        "rise",
+        RISE,
+        since="ours",
+        doc="Default for the checks: consecutive successes until the server is up.",
+    ),
+)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -23,8 +23,17 @@ from keepalive_py.dataclasses import dataclass
 __all__ = ["NO_EFFECT_GLOBALS", "UNSUPPORTED_GLOBALS"]
 
 
-DOC: Final = "Belongs to a part of keepalived that does not exist here."
-WHY: Final = "it is for iptables, or for buffers and limits that are not needed here"
+DOC: Final = "Accepted for compatibility with keepalived."
+NO_LIMIT: Final = "the kernel would kill a busy daemon"
+SYSTEM_BUFFER: Final = "the buffer is large enough"
+REASONS: Final = {  # by the start of the keyword; the others set buffers
+    "bfd_": "BFD runs in the main process",
+    "iproute_": "the files of iproute2 are read at their usual places",
+    "nftables_": "the nftables table of VRRP has a fixed layout and priority",
+    "process_monitor_": "processes are looked up in /proc",
+    "vrrp_ip": "nftables is used in place of iptables",
+    "vrrp_rlimit_": NO_LIMIT,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +73,9 @@ def _keywords() -> Iterator[Keyword]:
         for word in words.split():
             kind = UnsupportedValue(required=on_missing is not OnMissingValue.QUIET)
             replacement = "nftables" if word in ("vrrp_iptables", "vrrp_ipsets") else ""
+            reason = next((text for start, text in REASONS.items() if word.startswith(start)), SYSTEM_BUFFER)
             yield Keyword(
-                word, kind, doc=DOC, on_missing=on_missing, into="elsewhere", no_effect_reason=WHY,
+                word, kind, doc=DOC, on_missing=on_missing, into="elsewhere", no_effect_reason=reason,
                 deprecated=replacement,
             )  # fmt: skip
 
@@ -77,16 +87,14 @@ def _ignored(reason: str, name: str, kind: Kind, doc: str, **options: Any) -> Ke
     return extra_keyword(name, kind, doc=doc, no_effect_reason=reason, **options)
 
 
-NO_LIMIT: Final = "the kernel would kill a busy daemon"
 LARGE_BUFFER: Final = "the buffer is large enough, and lost replies are requested again"
-SYSTEM_BUFFER: Final = "the buffer is large enough"
 ERROR: Final = OnMissingValue.ERROR
 BUFFER: Final = Integer(0, UINT32)
 
 NO_EFFECT_GLOBALS: Final = (
     _ignored(NO_LIMIT, "checker_rlimit_rttime", Integer(1, UINT32), "CPU time without a pause.", unit="us"),
     _ignored(
-        NO_LIMIT, "checker_rlimit_rtime", Integer(1, UINT32), "Old name.",
+        NO_LIMIT, "checker_rlimit_rtime", Integer(1, UINT32), "CPU time without a pause.",
         into="checker_rlimit_rttime", deprecated="checker_rlimit_rttime", quietly=True,
     ),
     _ignored("keepalived does not use it either", "random_seed", BUFFER, "Seed of random numbers."),
@@ -94,10 +102,16 @@ NO_EFFECT_GLOBALS: Final = (
         LARGE_BUFFER, "lvs_netlink_cmd_rcv_bufs", BUFFER, "Receive buffer for IPVS commands.",
         unit="bytes", on_missing=ERROR,
     ),
-    _ignored(LARGE_BUFFER, "lvs_netlink_cmd_rcv_bufs_force", Switch(), "Exceed the system limit."),
+    _ignored(
+        LARGE_BUFFER, "lvs_netlink_cmd_rcv_bufs_force", Switch(),
+        "Let the buffer for IPVS commands exceed the system limit.",
+    ),
     _ignored(
         SYSTEM_BUFFER, "lvs_netlink_monitor_rcv_bufs", BUFFER, "Buffer for address changes.",
         unit="bytes", on_missing=ERROR,
     ),
-    _ignored(SYSTEM_BUFFER, "lvs_netlink_monitor_rcv_bufs_force", Switch(), "Exceed the system limit."),
+    _ignored(
+        SYSTEM_BUFFER, "lvs_netlink_monitor_rcv_bufs_force", Switch(),
+        "Let the buffer for address changes exceed the system limit.",
+    ),
 )  # fmt: skip

@@ -26,6 +26,7 @@ class HttpGet(NetworkCheckConfig):           # retry, delay_loop, connect_ip, bi
 Arguments of `keyword` besides name and kind of value (`value_types.py`):
 
 - `default`: the value if the keyword is not written. Without it, `on_finish` must set the field.
+- `default_text`: the default as the reference shows it, if `default` only stands for "not written".
 - `inherit=True`: a value that is not written comes from the real server, the virtual server, `DEFAULTS` of
   the class, `default`, in this order. A value of `DEFAULTS` may be `SameAs("delay_loop")`.
 - `repeated=True`: each line adds one value, and the field is a tuple.
@@ -255,6 +256,7 @@ class Keyword:
     default: Any = UNSET
     no_effect_reason: str = ""  # why it has no effect here; "" when it has
     secret: bool = False
+    default_text: str = ""  # for the reference, if the real default is resolved later
 
     def __post_init__(self) -> None:
         if self.secret and not isinstance(self.kind, SecretKind):

@@ -13,22 +13,27 @@ from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.keywords.unsupported_globals import UNSUPPORTED_GLOBALS
 from keepalive_py.config.schema.declarations import UNSET, Keyword, SameAs, keywords_of
 from keepalive_py.config.schema.registry import Grammar, Language
-from keepalive_py.config.schema.value_types import Block, Choice, Flag, Lines, LogOnly
+from keepalive_py.config.schema.value_types import Block, Choice, Flag, Integer, Lines, LogOnly
 
 __all__ = ["reference", "row", "status"]
 
 OPENING: Final = """\
 # Keywords
 
-Made from the declarations in `keepalive_py/config` and `keepalive_py/checkers`. The words are those of
-keepalived.conf(5). "Ours" in the column Since marks what keepalived does not know, and which therefore
-best stands in `keepalive_py.conf` beside the main file. Of keywords that inherit, the default holds when
-neither the real server nor the virtual server says anything. The status is "does", or why a keyword is
-accepted and has no effect; such a keyword is noted when it is read.
+This page is generated from the declarations in `keepalive_py/config` and `keepalive_py/checkers`.
+`keepalive-ctl config keyword WORD` prints the same for one keyword.
+
+- The column "since" names the first version of keepalived that has the keyword, if 2.2.7 lacks it. "ours"
+  marks an extension; on a block it applies to all its keywords. Put extensions into `keepalive_py.conf`
+  beside the main file if keepalived must still read that file.
+- "Inherits" means that the value comes from the real server or the virtual server. The default applies if
+  neither sets it.
+- A flag has no value. A switch takes `on` or `off`, and is on without a value.
+- A keyword with "No effect" is accepted, and the daemon logs the reason.
 """
 HEADER: Final = (
-    "| keyword | value | unit | default | since | meaning | status |",
-    "|---|---|---|---|---|---|---|",
+    "| keyword | value | unit | default | since | meaning |",
+    "|---|---|---|---|---|---|",
 )
 NONE: Final = "–"
 KINDS_OF_CHECKS: Final = (
@@ -44,14 +49,16 @@ def reference(language: Language) -> str:
         lines += ["", f"## {title}", "", *_about(grammar.block), *_table(_own(grammar))]
     for block, title in KINDS_OF_CHECKS:
         lines += ["", f"## {title}", "", *_table(_declared(block))]
-    lines += [
-        "",
-        "## Elsewhere",
-        "",
-        "Accepted in `global_defs` and without effect here: they are for other parts of",
-    ]
-    lines += ["keepalived.", "", ", ".join(f"`{keyword.name}`" for keyword in UNSUPPORTED_GLOBALS) + "."]
+    lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported()]
     return "\n".join(lines) + "\n"
+
+
+def _unsupported() -> list[str]:
+    by_reason: dict[str, list[str]] = {}
+    for keyword in sorted(UNSUPPORTED_GLOBALS, key=lambda keyword: keyword.name):
+        by_reason.setdefault(keyword.no_effect_reason, []).append(f"`{keyword.name}`")
+    rows = (f"| {', '.join(names)} | {reason} |" for reason, names in by_reason.items())
+    return ["| keywords | reason |", "|---|---|", *rows]
 
 
 def _grammars(grammar: Grammar, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Grammar]]:
@@ -71,10 +78,10 @@ def _about(block: type) -> list[str]:
     own = [f"`{name}` is {_own_default(value)}" for name, value in own_defaults(block).items()]
     defaults = f" Its own defaults: {', '.join(own)}." if own else ""
     base = KINDS_OF_CHECKS[issubclass(block, NetworkCheckConfig)][1]
-    known = f"Knows what [{base.lower()}](#{base.lower().replace(' ', '-')}) knows"
+    known = f"It has the keywords of [{base.lower()}](#{base.lower().replace(' ', '-')})"
     without = [name for name in block.WITHOUT if name]
     return [
-        f"{known}{', save ' + ', '.join(f'`{name}`' for name in without) if without else ''}.{defaults}",
+        f"{known}{', except ' + ', '.join(f'`{name}`' for name in without) if without else ''}.{defaults}",
         "",
     ]
 
@@ -114,14 +121,16 @@ def _table(keywords: Iterable[Keyword]) -> list[str]:
 
 
 def row(keyword: Keyword) -> tuple[str, ...]:
-    """The cells of its row, in the order of the header."""
+    """Return the cells of its row in the order of the header, and its status."""
     names = ", ".join(f"`{name}`" for name in (keyword.name, *keyword.aliases))
     about = (_value(keyword), keyword.unit, _default(keyword), keyword.since)
     return names, *about, _meaning(keyword), status(keyword)
 
 
 def _row(keyword: Keyword) -> str:
-    cells = row(keyword)
+    *cells, _ = row(keyword)
+    if keyword.no_effect_reason:
+        cells[-1] += f" No effect: {keyword.no_effect_reason}."
     return "| " + " | ".join(cell.replace("|", "\\|") or NONE for cell in cells) + " |"
 
 
@@ -138,12 +147,16 @@ def _value(keyword: Keyword) -> str:
 
 def _default(keyword: Keyword) -> str:
     kind, default = keyword.kind, keyword.default
+    if keyword.default_text:
+        return keyword.default_text
     if isinstance(kind, Flag):
         return "off"
     if default in (UNSET, None, (), "") or isinstance(kind, (Block, Lines)):
         return NONE
-    if isinstance(default, enum.Enum):
-        return default.name
+    if isinstance(kind, Integer) and not kind.low <= default <= kind.high:
+        return NONE  # stands for "not written"
+    if isinstance(default, enum.Enum) and not isinstance(kind, Choice):
+        return "off" if default.name == "NO" else f"`{default.name}`"
     text = kind.write(default)
     return f"`{text}`" if text.strip("\"'") else NONE
 

@@ -77,7 +77,7 @@ def ignored_keywords(language: Language) -> Iterator[str]:
     for why, names in by_reason.items():
         yield f"| {', '.join(dict.fromkeys(names))} | {why} |"
     rest = f"{len(UNSUPPORTED_GLOBALS)} of `global_defs`, at the end of [reference.md](reference.md)"
-    yield f"| {rest} | {UNSUPPORTED_GLOBALS[0].no_effect_reason} |"
+    yield f"| {rest} | see there |"
 
 
 def _all(grammar: Grammar, title: str = "") -> Iterator[tuple[str, Keyword]]:

@@ -57,7 +57,7 @@ class FileSettings:
         Text(),
         **ONCE,
         default=None,
-        doc="Directory for a shared copy. Changes need a restart, as in keepalived.",
+        doc="Directory for the copy of the configuration that the processes of keepalived share.",
         no_effect_reason="the processes share no copy",
     )
     data_use_instance: bool = keyword(
@@ -92,7 +92,7 @@ class FileSettings:
         default=None,
         on_missing=OnMissingValue.ERROR,
         since=NEWER,
-        doc="File for the state as JSON.",
+        doc="File that SIGRTMIN+2 writes the state to, as JSON.",
     )
     reload_check_config: str | None = keyword(
         "reload_check_config",
@@ -105,10 +105,10 @@ class FileSettings:
         Text(alone=True),
         default=None,
         on_missing=OnMissingValue.ERROR,
-        doc="File with the time of the next reload.",
+        doc="File with the time of the next reload: [YYYY-MM-DD] HH:MM:SS, with Z for UTC.",
     )
     reload_repeat: bool = keyword(
-        "reload_repeat", Flag(), default=False, doc="Reload every day at that time."
+        "reload_repeat", Flag(), default=False, doc="Reload every day at the time in reload_time_file."
     )
     reload_file: str | None = keyword(
         "reload_file",

@@ -86,10 +86,13 @@ class IpvsSettings:
         "nftables_ipvs_priority",
         Integer(-(2**31), 2**31 - 1),
         default=-1,
-        doc="Priority of the nftables chain. Changes need a restart.",
+        doc="Priority of the chain of nftables_ipvs. Changes need a restart.",
     )
     nftables_ipvs_start_fwmark: int = keyword(
-        "nftables_ipvs_start_fwmark", Integer(1, UINT32), default=1000, doc="First firewall mark for groups."
+        "nftables_ipvs_start_fwmark",
+        Integer(1, UINT32),
+        default=1000,
+        doc="First firewall mark that nftables_ipvs gives to a group.",
     )
     nftables_counters: bool = keyword(
         "nftables_counters",

@@ -53,7 +53,7 @@ class MonitoringSettings:
         default=5.0,
         unit="s",
         since="after 2.2.7",
-        doc="Maximum age of the counters in SNMP.",
+        doc="Maximum age of the counters of virtual servers in SNMP.",
     )
     snmp_rs_stats_update_interval: float | None = keyword(
         "snmp_rs_stats_update_interval",
@@ -61,7 +61,8 @@ class MonitoringSettings:
         default=None,
         unit="s",
         since="after 2.2.7",
-        doc="The same: all counters are read together, so the shorter interval counts.",
+        doc="Maximum age of the counters of real servers in SNMP. The shorter of the two intervals applies "
+        "to all counters.",
     )
     enable_dbus: bool = keyword(
         "enable_dbus", Flag(), default=False, doc="Put the VRRP instances on the system bus."
@@ -71,14 +72,14 @@ class MonitoringSettings:
         Word(),
         default="org.keepalived.Vrrp1",
         on_missing=OnMissingValue.ERROR,
-        doc="Name on the bus.",
+        doc="Name of the daemon on D-Bus.",
     )
     dbus_no_interface_name: str = keyword(
         "dbus_no_interface_name",
         OptionalWord("none"),
         default="none",
         since="after 2.2.7",
-        doc="Stands for the interface in the path of an instance that has none.",
+        doc="Word in the D-Bus path of an instance that has no interface.",
     )
 
     def snmp_parts(self) -> frozenset[str]:

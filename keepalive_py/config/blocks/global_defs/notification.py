@@ -108,16 +108,23 @@ class NotificationSettings:
             Custom("address", _sender, words_of),
             into="sender",
             on_missing=OnMissingValue.ERROR,
+            default_text="the daemon's user at this host",
             doc="Sender of mails.",
         ),
-        extra_keyword("smtp_server", HostPort(), doc="Mail server."),
-        extra_keyword("smtp_helo_name", OptionalWord(""), doc="Name in HELO; by default the host name."),
+        extra_keyword("smtp_server", HostPort(), doc="Mail server; its port is 25 by default."),
+        extra_keyword(
+            "smtp_helo_name",
+            OptionalWord(""),
+            default_text="the host name",
+            doc="Name to send to the mail server with HELO.",
+        ),
         extra_keyword(
             "smtp_connect_timeout",
             Integer(0, 4294),
             check=at_least_one,
             unit="s",
-            doc="Timeout for connecting and for each reply.",
+            default_text="30",
+            doc="Timeout for connecting to the mail server and for each reply.",
         ),
         extra_keyword("notify_fifo", FifoLine(), into="fifo", **ONCE, doc="FIFO for all events."),
         extra_keyword(
@@ -125,7 +132,7 @@ class NotificationSettings:
             ScriptLine(),
             into="fifo_script",
             **ONCE,
-            doc="Program that reads the FIFO, started by the daemon with the path as last argument.",
+            doc="Program that reads notify_fifo; the daemon starts it with the path as last argument.",
         ),
         extra_keyword(
             "lvs_notify_fifo",
@@ -139,7 +146,7 @@ class NotificationSettings:
             ScriptLine(),
             into="lvs_fifo_script",
             **ONCE,
-            doc="Program that reads that FIFO.",
+            doc="Program that reads lvs_notify_fifo.",
         ),
         extra_keyword(
             "vrrp_notify_fifo", FifoLine(), into="vrrp_fifo", **ONCE, doc="FIFO for events of VRRP."
@@ -149,15 +156,25 @@ class NotificationSettings:
             ScriptLine(),
             into="vrrp_fifo_script",
             **ONCE,
-            doc="Program that reads that FIFO.",
+            doc="Program that reads vrrp_notify_fifo.",
         ),
     )
 
     router_id: str | None = keyword(
-        "router_id", Word(), default=None, on_missing=OnMissingValue.ERROR, doc="Name of this host in mails."
+        "router_id",
+        Word(),
+        default=None,
+        on_missing=OnMissingValue.ERROR,
+        default_text="the host name",
+        doc="Name of this host in mails.",
     )
     mail: Mail = Mail()
-    smtp_alert: bool | None = keyword("smtp_alert", Switch(), default=None, doc="Default of smtp_alert.")
+    smtp_alert: bool | None = keyword(
+        "smtp_alert",
+        Switch(),
+        default=None,
+        doc="Default of smtp_alert for VRRP, virtual servers and real servers.",
+    )
     smtp_alert_checker: bool | None = keyword(
         "smtp_alert_checker",
         Switch(),

@@ -27,7 +27,7 @@ class ProcessSettings:
             into="checker_process_name",
             deprecated="checker_process_name",
             quietly=True,
-            doc="Old name.",
+            doc="Name of the main process.",
         ),
     )
 
@@ -39,33 +39,40 @@ class ProcessSettings:
         "process_names", Flag(), default=False, doc="Name each process by its role."
     )
     process_name: str | None = keyword(
-        "process_name", OptionalWord("", PROCESS_NAME_LIMIT), default=None, doc="Name of the process."
+        "process_name",
+        OptionalWord("", PROCESS_NAME_LIMIT),
+        default=None,
+        doc="Name of the main process, unless checker_process_name is set.",
     )
     checker_process_name: str | None = keyword(
         "checker_process_name",
         OptionalWord("", PROCESS_NAME_LIMIT),
         default=None,
-        doc="Name of the checker process.",
+        doc="Name of the main process, which runs the checks.",
     )
     checker_priority: int | None = keyword(
         "checker_priority",
         Integer(-20, 19, lenient=True),
         default=None,
         on_missing=OnMissingValue.ERROR,
-        doc="Nice value.",
+        doc="Nice value of the main process.",
     )
     checker_no_swap: bool = keyword(
-        "checker_no_swap", Flag(), default=False, doc="Lock the process in memory."
+        "checker_no_swap", Flag(), default=False, doc="Lock the main process in memory."
     )
     checker_rt_priority: int | None = keyword(
         "checker_rt_priority",
         Integer(1, 99, clamp=True),
         default=None,
         on_missing=OnMissingValue.ERROR,
-        doc="Realtime priority.",
+        doc="Realtime priority of the main process.",
     )
     checker_cpu_affinity: tuple[int, ...] = keyword(
-        "checker_cpu_affinity", Cpus(), default=(), on_missing=OnMissingValue.ERROR, doc="CPUs to run on."
+        "checker_cpu_affinity",
+        Cpus(),
+        default=(),
+        on_missing=OnMissingValue.ERROR,
+        doc="CPUs that the main process runs on.",
     )
     max_auto_priority: int = keyword(
         "max_auto_priority",
@@ -79,9 +86,11 @@ class ProcessSettings:
         default=1_000_000,
         on_missing=OnMissingValue.ERROR,
         unit="us",
-        doc="Delay of the event loop that raises the priority.",
+        doc="Delay of the event loop at which max_auto_priority raises the priority.",
     )
-    umask: int | None = keyword("umask", UmaskKind(), default=None, doc="File mode creation mask.")
+    umask: int | None = keyword(
+        "umask", UmaskKind(), default=None, default_text="0177", doc="File mode creation mask."
+    )
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:

@@ -25,6 +25,7 @@ class ScriptSettings:
             Account(),
             into="script_account",
             on_missing=OnMissingValue.ERROR,
+            default_text="keepalived_script if it exists, else the daemon's user",
             doc="Default user and group of scripts.",
         ),
     )
@@ -60,7 +61,7 @@ class ScriptSettings:
         default=10,
         on_missing=OnMissingValue.ERROR,
         unit="s",
-        doc="Timeout of that script.",
+        doc="Timeout of startup_script.",
     )
     shutdown_script: Script | None = keyword(
         "shutdown_script",
@@ -75,7 +76,7 @@ class ScriptSettings:
         default=10,
         on_missing=OnMissingValue.ERROR,
         unit="s",
-        doc="Timeout of that script.",
+        doc="Timeout of shutdown_script.",
     )
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:

@@ -46,16 +46,21 @@ class VrrpSettings:
     __slots__ = ()
 
     dynamic_interfaces: bool = keyword(
-        "dynamic_interfaces", Flag(), default=False, doc="Interfaces may be missing, and appear later."
+        "dynamic_interfaces",
+        Flag(),
+        default=False,
+        doc="Do not report interfaces of VRRP that are missing; they may appear later.",
     )
-    vrrp_version: int = keyword("vrrp_version", Integer(2, 3), default=2, doc="Version for IPv4.")
+    vrrp_version: int = keyword(
+        "vrrp_version", Integer(2, 3), default=2, doc="Version of VRRP for instances with IPv4."
+    )
     vrrp_mcast_group4: Address | None = keyword(
         "vrrp_mcast_group4", IpAddress(), default=None, check=multicast(Family.INET),
-        doc="Destination of adverts (224.0.0.18).",
+        default_text="224.0.0.18", doc="Multicast group of VRRP adverts over IPv4.",
     )  # fmt: skip
     vrrp_mcast_group6: Address | None = keyword(
         "vrrp_mcast_group6", IpAddress(), default=None, check=multicast(Family.INET6),
-        doc="Destination of adverts over IPv6 (ff02::12).",
+        default_text="ff02::12", doc="Multicast group of VRRP adverts over IPv6.",
     )  # fmt: skip
     vrrp_garp_master_delay: int = keyword(
         "vrrp_garp_master_delay", DELAY, default=5, unit="s", doc="Default of garp_master_delay."
@@ -70,11 +75,16 @@ class VrrpSettings:
         "vrrp_garp_master_refresh_repeat", COUNT, default=1, doc="Default of garp_master_refresh_repeat."
     )
     vrrp_garp_lower_prio_delay: int | None = keyword(
-        "vrrp_garp_lower_prio_delay", DELAY, default=None, unit="s", doc="Default of garp_lower_prio_delay."
+        "vrrp_garp_lower_prio_delay",
+        DELAY,
+        default=None,
+        unit="s",
+        default_text="that of vrrp_garp_master_delay",
+        doc="Default of garp_lower_prio_delay.",
     )
     vrrp_garp_lower_prio_repeat: int | None = keyword(
         "vrrp_garp_lower_prio_repeat", Integer(0, 2**31 - 1), default=None,
-        doc="Default of garp_lower_prio_repeat.",
+        default_text="that of vrrp_garp_master_repeat", doc="Default of garp_lower_prio_repeat.",
     )  # fmt: skip
     vrrp_garp_interval: float = keyword(
         "vrrp_garp_interval", PAUSE, default=0.0, unit="s", doc="Pause between gratuitous ARPs."
@@ -114,14 +124,21 @@ class VrrpSettings:
     )
     vrrp_strict: bool = keyword("vrrp_strict", Switch(), default=False, doc="Default of strict_mode.")
     v3_checksum_as_v2: bool = keyword(
-        "v3_checksum_as_v2", Switch(), default=False, doc="Default of v3_checksum_as_v2."
+        "v3_checksum_as_v2",
+        Switch(),
+        default=False,
+        doc="Default of v3_checksum_as_v2 for all VRRP instances.",
     )
     vrrp_startup_delay: float = keyword(
-        "vrrp_startup_delay", Seconds(0, 4294), default=0.0, unit="s", doc="Time before VRRP starts."
+        "vrrp_startup_delay",
+        Seconds(0, 4294),
+        default=0.0,
+        unit="s",
+        doc="Time after the start of the daemon before VRRP starts.",
     )
     vrrp_delay_after_boot: float = keyword(
         "vrrp_delay_after_boot", Seconds(0, 4294), default=0.0, unit="s", on_missing=OnMissingValue.QUIET,
-        doc="Delay the start of VRRP, only if the host has just booted.",
+        doc="Time after the boot of the host before VRRP starts.",
     )  # fmt: skip
     vrrp_notify_priority_changes: bool = keyword(
         "vrrp_notify_priority_changes", Switch(), default=False, doc="Default of notify_priority_changes."
@@ -133,21 +150,34 @@ class VrrpSettings:
         "no_email_faults", Flag(), default=False, doc="Send no mail for the state FAULT."
     )
     fifo_write_vrrp_states_on_reload: bool = keyword(
-        "fifo_write_vrrp_states_on_reload", Flag(), default=False, doc="Repeat the states after a reload."
+        "fifo_write_vrrp_states_on_reload",
+        Flag(),
+        default=False,
+        doc="Write all VRRP states to the FIFO after a reload.",
     )
     default_interface: str = keyword(
-        "default_interface", Interface(), default="eth0", doc="Interface of static addresses.", **ERROR
+        "default_interface",
+        Interface(),
+        default="eth0",
+        **ERROR,
+        doc="Interface of static addresses that name none.",
     )
     nftables: str = keyword(
         "nftables", OptionalWord("keepalived", 31), default="keepalived",
-        doc="Table for `no_accept` and VMACs.",
+        doc="Name of the nftables table for `no_accept` and VMACs.",
     )  # fmt: skip
-    vmac_prefix: str = keyword("vmac_prefix", Word(11), default="vrrp", doc="Names of VMAC interfaces.")
+    vmac_prefix: str = keyword(
+        "vmac_prefix", Word(11), default="vrrp", doc="Start of the names of VMAC interfaces."
+    )
     vmac_addr_prefix: str | None = keyword(
-        "vmac_addr_prefix", Word(11), default=None, doc="Names of VMAC interfaces for single addresses."
+        "vmac_addr_prefix",
+        Word(11),
+        default=None,
+        default_text="that of vmac_prefix",
+        doc="Start of the names of VMAC interfaces for single addresses.",
     )
     disable_local_igmp: bool = keyword(
-        "disable_local_igmp", Flag(), default=False, doc="Leave IGMP of VMACs to the kernel."
+        "disable_local_igmp", Flag(), default=False, doc="Let VMAC interfaces send their own IGMP reports."
     )
     log_unknown_vrids: bool = keyword(
         "log_unknown_vrids", Flag(), default=False, doc="Log adverts of unknown virtual routers."
@@ -156,13 +186,17 @@ class VrrpSettings:
         "vrrp_priority", Integer(-20, 19, lenient=True), doc="Nice value of the VRRP process.", **UNSET_ERROR
     )
     vrrp_rt_priority: int | None = keyword(
-        "vrrp_rt_priority", Integer(1, 99, clamp=True), doc="Realtime priority of VRRP.", **UNSET_ERROR
+        "vrrp_rt_priority",
+        Integer(1, 99, clamp=True),
+        **UNSET_ERROR,
+        default_text="10",
+        doc="Realtime priority of the VRRP process.",
     )
     vrrp_no_swap: bool = keyword(
         "vrrp_no_swap", Flag(), default=False, doc="Lock the VRRP process in memory."
     )
     vrrp_cpu_affinity: tuple[int, ...] = keyword(
-        "vrrp_cpu_affinity", Cpus(), default=(), doc="CPUs to run on.", **ERROR
+        "vrrp_cpu_affinity", Cpus(), default=(), **ERROR, doc="CPUs that the VRRP process runs on."
     )
     vrrp_process_name: str | None = keyword(
         "vrrp_process_name",

@@ -29,14 +29,17 @@ class Authentication:
     """The block `authentication` (version 2, IPv4)."""
 
     type: str | None = keyword(
-        "auth_type", Choice({"PASS": "PASS", "AH": "AH"}), default=None, doc="Password, or IPsec AH."
+        "auth_type",
+        Choice({"PASS": "PASS", "AH": "AH"}),
+        default=None,
+        doc="Kind of authentication: a password in the clear, or IPsec AH.",
     )
     password: Secret | None = keyword(
         "auth_pass",
         Text(limit=PASSWORD_LENGTH),
         default=None,
         secret=True,
-        doc="The first 8 characters count.",
+        doc="Password; only its first 8 characters count.",
     )
 
 

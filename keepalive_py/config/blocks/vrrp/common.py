@@ -60,9 +60,19 @@ class StateKeywords:
         "notify", ScriptLine(), doc="Script to run in each state, with type, name, state and priority.",
         **SCRIPT,
     )  # fmt: skip
-    smtp_alert: bool | None = keyword("smtp_alert", Switch(), default=None, doc="Send a mail for each state.")
+    smtp_alert: bool | None = keyword(
+        "smtp_alert",
+        Switch(),
+        default=None,
+        default_text="that of global_defs",
+        doc="Send a mail at each change of state.",
+    )
     notify_priority_changes: bool | None = keyword(
-        "notify_priority_changes", Switch(), default=None, doc="Write changes of the priority to the FIFO."
+        "notify_priority_changes",
+        Switch(),
+        default=None,
+        default_text="that of vrrp_notify_priority_changes",
+        doc="Write changes of the priority to the FIFO.",
     )
 
     def scripts(self) -> Iterator[Script]:

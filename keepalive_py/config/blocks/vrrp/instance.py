@@ -123,29 +123,49 @@ class GratuitousKeywords:
     __slots__ = ()
 
     garp_master_delay: int | None = keyword(
-        "garp_master_delay", DELAY, unit="s", doc="Delay of the second burst of gratuitous ARP.", default=None
+        "garp_master_delay",
+        DELAY,
+        unit="s",
+        default=None,
+        default_text="that of vrrp_garp_master_delay",
+        doc="Delay of the second burst of gratuitous ARP of a new master.",
     )
     garp_master_repeat: int | None = keyword(
-        "garp_master_repeat", COUNT, doc="Gratuitous ARPs of each address in a burst.", default=None
+        "garp_master_repeat",
+        COUNT,
+        default=None,
+        default_text="that of vrrp_garp_master_repeat",
+        doc="Gratuitous ARPs of each address in a burst.",
     )
     garp_master_refresh: int | None = keyword(
-        "garp_master_refresh", DELAY, unit="s", doc="Interval of further ones; 0: none.", default=None
+        "garp_master_refresh",
+        DELAY,
+        unit="s",
+        default=None,
+        default_text="that of vrrp_garp_master_refresh",
+        doc="Interval at which a master repeats its gratuitous ARP; 0: never.",
     )
     garp_master_refresh_repeat: int | None = keyword(
-        "garp_master_refresh_repeat", COUNT, doc="Gratuitous ARPs at each refresh.", default=None
+        "garp_master_refresh_repeat",
+        COUNT,
+        default=None,
+        default_text="that of vrrp_garp_master_refresh_repeat",
+        doc="Gratuitous ARPs of each address at each garp_master_refresh.",
     )
     garp_lower_prio_delay: int | None = keyword(
         "garp_lower_prio_delay",
         DELAY,
         unit="s",
-        doc="Delay after an advert with a lower priority.",
         default=None,
+        default_text="that of vrrp_garp_lower_prio_delay",
+        doc="Delay of the second burst of gratuitous ARP after an advert with a lower priority.",
     )
     garp_lower_prio_repeat: int | None = keyword(
         "garp_lower_prio_repeat",
         Integer(0, 2**31 - 1),
-        doc="Gratuitous ARPs after such an advert.",
         default=None,
+        default_text="that of vrrp_garp_lower_prio_repeat",
+        doc="Gratuitous ARPs in a burst after an advert with a lower priority.",
     )
     garp_extra: ExtraGratuitous | None = keyword(
         "garp_extra_if", ExtraGratuitousLine(), default=None, aliases=("vmac_garp_intvl",),
@@ -158,15 +178,22 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     """One virtual router. `interface` is "" for unicast without an interface."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
-        extra_keyword("preempt", Flag(), doc="Take over from a master with a lower priority (default)."),
-        extra_keyword("accept", Flag(), doc="Accept packets to the virtual addresses (default)."),
+        extra_keyword(
+            "preempt", Flag(), default_text="on", doc="Take over from a master with a lower priority."
+        ),
+        extra_keyword(
+            "accept", Flag(), default_text="on, except in strict mode",
+            doc="Accept packets to the virtual addresses.",
+        ),
         extra_keyword("no_accept", Flag(), doc="Drop packets to the virtual addresses."),
         extra_keyword("authentication", Block(Authentication), doc="Authentication of version 2."),
         extra_keyword(
             "auth_hmac", Block(HmacAuthentication, merged=True), into="hmac", since=NEWER,
             doc="Authentication of all versions, by an HMAC after each advert.",
         ),
-        extra_keyword("mcast_src_ip", IpAddress(), into="source", doc="The same as `unicast_src_ip`."),
+        extra_keyword(
+            "mcast_src_ip", IpAddress(), into="source", doc="Source address of adverts, as `unicast_src_ip`."
+        ),
         extra_keyword(
             "no_virtual_ipaddress", Flag(), since=NEWER, doc="Confirm that there are no virtual addresses."
         ),
@@ -185,27 +212,44 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     name: str = ""
     family: Family = Family.INET
     state: str | None = keyword(
-        "state", StateWord(), default=None, doc="MASTER without a priority means 255."
+        "state",
+        StateWord(),
+        default=None,
+        default_text="BACKUP",
+        doc="State at the start. MASTER without a priority means priority 255.",
     )
     interface: str = keyword("interface", Interface(), default="", doc="Interface of the adverts.")
     virtual_router_id: int = keyword(
-        "virtual_router_id", Integer(1, 255), default=0, doc="Number of the virtual router on its network."
+        "virtual_router_id",
+        Integer(1, 255),
+        default=0,
+        doc="Number of the virtual router on its network. Required.",
     )
     priority: int | None = keyword(
-        "priority", Integer(1, OWNER, fallback=100), default=None, doc="The highest one is the master."
+        "priority",
+        Integer(1, OWNER, fallback=100),
+        default=None,
+        default_text="100; with state MASTER 255",
+        doc="The node with the highest priority is the master; 255 is the owner of the addresses.",
     )
     advert_interval: float = keyword(
         "advert_int", Seconds(0.01, 255), default=1.0, unit="s",
         doc="Interval of adverts; version 2 needs whole seconds.",
     )  # fmt: skip
-    version: int | None = keyword("version", Integer(2, 3), default=None, doc="Version of VRRP.")
+    version: int | None = keyword(
+        "version",
+        Integer(2, 3),
+        default=None,
+        default_text="that of vrrp_version; for IPv6 3",
+        doc="Version of VRRP.",
+    )
     native_ipv6: bool = keyword("native_ipv6", Flag(), default=False, doc="Use IPv6 and version 3.")
     virtual_addresses: tuple[VirtualAddress, ...] = keyword(
         "virtual_ipaddress", ADDRESS_LINES, default=(), repeated=True, doc="Addresses of the master."
     )
     excluded_addresses: tuple[VirtualAddress, ...] = keyword(
         "virtual_ipaddress_excluded", ADDRESS_LINES, default=(), repeated=True,
-        doc="More of them, not in adverts and of any family.",
+        doc="Addresses of the master that are not in adverts; of any family.",
     )  # fmt: skip
     virtual_routes: tuple[VirtualRoute, ...] = keyword(
         "virtual_routes", Lines(RouteLine(), list_of), default=(), repeated=True, doc="Routes of the master."
@@ -218,7 +262,11 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         "nopreempt", Flag(), default=False, doc="Do not take over from a master with a lower priority."
     )
     preempt_delay: float = keyword(
-        "preempt_delay", Seconds(0, 1000), default=0.0, unit="s", doc="Delay before that."
+        "preempt_delay",
+        Seconds(0, 1000),
+        default=0.0,
+        unit="s",
+        doc="Delay before this node takes over from a master with a lower priority.",
     )
     authentication: Authentication | None = None
     hmac: HmacAuthentication | None = None
@@ -233,39 +281,80 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     track_source: bool = keyword(
         "track_src_ip", Flag(), default=False, doc="The absence of the source address is a fault."
     )
-    unicast_ttl: int | None = keyword("unicast_ttl", Integer(0, 255), default=None, doc="TTL of adverts.")
+    unicast_ttl: int | None = keyword(
+        "unicast_ttl", Integer(0, 255), default=None, default_text="255", doc="TTL of unicast adverts."
+    )
     check_unicast_source: bool | None = keyword(
-        "check_unicast_src", Flag(), default=None, doc="Refuse adverts of addresses that are not peers."
+        "check_unicast_src",
+        Flag(),
+        default=None,
+        default_text="that of vrrp_check_unicast_src",
+        doc="Refuse adverts of addresses that are not peers.",
     )
     unicast_fault_no_peer: bool = keyword(
         "unicast_fault_no_peer", Flag(), default=False, doc="Unicast without peers is a fault."
     )
     old_unicast_checksum: bool | None = keyword(
-        "old_unicast_checksum", OldChecksum(), default=None, doc="Checksum of keepalived before 1.3.7."
+        "old_unicast_checksum",
+        OldChecksum(),
+        default=None,
+        doc="Use the checksum of keepalived before 1.3.7 for unicast adverts of version 3, or never do.",
     )
     checksum_as_version_2: bool | None = keyword(
-        "v3_checksum_as_v2", Switch(), default=None, since=NEWER, doc="Version 3 without pseudo header."
+        "v3_checksum_as_v2",
+        Switch(),
+        default=None,
+        since=NEWER,
+        default_text="that of global_defs",
+        doc="Leave the pseudo header out of the checksum of version 3 over IPv4.",
     )
     multicast_group: Address | None = keyword(
-        "mcast_dst_ip", IpAddress(), default=None, doc="Destination of adverts."
+        "mcast_dst_ip",
+        IpAddress(),
+        default=None,
+        default_text="that of global_defs",
+        doc="Multicast group of the adverts.",
     )
     dont_track_primary: bool = keyword(
         "dont_track_primary", Flag(), default=False, doc="Ignore the state of the interface."
     )
     down_timer_adverts: int | None = keyword(
-        "down_timer_adverts", Integer(1, 100), doc="Missed adverts before a takeover.", default=None
+        "down_timer_adverts",
+        Integer(1, 100),
+        default=None,
+        default_text="that of vrrp_down_timer_adverts",
+        doc="Missed adverts before a takeover.",
     )
     lower_prio_no_advert: bool | None = keyword(
-        "lower_prio_no_advert", Switch(), default=None, doc="Do not answer adverts with a lower priority."
+        "lower_prio_no_advert",
+        Switch(),
+        default=None,
+        default_text="that of vrrp_lower_prio_no_advert",
+        doc="Do not answer adverts with a lower priority.",
     )
     higher_prio_send_advert: bool | None = keyword(
-        "higher_prio_send_advert", Switch(), default=None, doc="Answer adverts with a higher priority."
+        "higher_prio_send_advert",
+        Switch(),
+        default=None,
+        default_text="that of vrrp_higher_prio_send_advert",
+        doc="Answer adverts with a higher priority.",
     )
     owner_ignore_adverts: bool | None = keyword(
-        "owner_ignore_adverts", Switch(), default=None, since=NEWER, doc="With priority 255, ignore adverts."
+        "owner_ignore_adverts",
+        Switch(),
+        default=None,
+        since=NEWER,
+        default_text="that of vrrp_owner_ignore_adverts",
+        doc="With priority 255, ignore adverts.",
     )
     accept: bool = True
-    strict_mode: bool | None = keyword("strict_mode", Switch(), default=None, doc="Follow the RFC strictly.")
+    strict_mode: bool | None = keyword(
+        "strict_mode",
+        Switch(),
+        default=None,
+        default_text="that of vrrp_strict",
+        doc="Follow the RFC strictly: no authentication, and packets to the virtual addresses are dropped.",
+    )
     skip_check_adv_addr: bool | None = keyword(
         "skip_check_adv_addr",
         Switch(),
@@ -277,15 +366,26 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         "promote_secondaries", Flag(), default=False, doc="Keep secondary addresses of a removed primary one."
     )
     virtual_mac: VirtualMac | None = keyword(
-        "use_vmac", VirtualMacLine(), default=None, doc="Use the MAC address of the RFC, on an interface."
+        "use_vmac",
+        VirtualMacLine(),
+        default=None,
+        doc="Use the MAC address of the RFC, on a macvlan interface named vrrp.VRID by default.",
     )
     use_vmac_addr: bool = keyword(
-        "use_vmac_addr", Flag(), default=False, doc="Also for addresses on other interfaces."
+        "use_vmac_addr",
+        Flag(),
+        default=False,
+        doc="Use VMAC interfaces also for the addresses on other interfaces.",
     )
     transmit_from_base: bool = keyword(
-        "vmac_xmit_base", Flag(), default=False, doc="Send adverts from the interface below."
+        "vmac_xmit_base",
+        Flag(),
+        default=False,
+        doc="With use_vmac, send the adverts from the underlying interface.",
     )
-    ipvlan: Ipvlan | None = keyword("use_ipvlan", IpvlanLine(), default=None, doc="Use an ipvlan interface.")
+    ipvlan: Ipvlan | None = keyword(
+        "use_ipvlan", IpvlanLine(), default=None, doc="Put the virtual addresses on an ipvlan interface."
+    )
     vrf: str | None = keyword(
         "vrf",
         Interface(),

@@ -30,7 +30,7 @@ class TrackScript:
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
             "weight", WeightLine(MAX_WEIGHT), into="weight_line", on_missing=OnMissingValue.ERROR,
-            doc="Change of the priority; with 0 a failure is a fault.",
+            default_text="0", doc="Change of the VRRP priority; with 0 a failure is a fault.",
         ),
         extra_keyword(
             "user", Account(), into="account", on_missing=OnMissingValue.ERROR,
@@ -44,7 +44,11 @@ class TrackScript:
         on_missing=OnMissingValue.ERROR, doc="Command to run, without a shell. Status 0 is a success.",
     )  # fmt: skip
     interval: float = keyword(
-        "interval", Seconds(0.001, 1_000_000, lenient=True), default=1.0, unit="s", doc="Time between starts."
+        "interval",
+        Seconds(0.001, 1_000_000, lenient=True),
+        default=1.0,
+        unit="s",
+        doc="Time between two starts of the script.",
     )
     timeout: float | None = keyword(
         "timeout", Seconds(0.001, 1_000_000, lenient=True), default=None, unit="s",
@@ -52,8 +56,18 @@ class TrackScript:
     )  # fmt: skip
     weight: int = 0
     reverse: bool = False
-    rise: int = keyword("rise", Integer(1, 2**31 - 1), default=1, doc="Successes in a row that count.")
-    fall: int = keyword("fall", Integer(1, 2**31 - 1), default=1, doc="Failures in a row that count.")
+    rise: int = keyword(
+        "rise",
+        Integer(1, 2**31 - 1),
+        default=1,
+        doc="Consecutive successes until the script counts as successful.",
+    )
+    fall: int = keyword(
+        "fall",
+        Integer(1, 2**31 - 1),
+        default=1,
+        doc="Consecutive failures until the script counts as failed.",
+    )
     init_fail: bool = keyword(
         "init_fail", Flag(), default=False, doc="Count as failed until the first success."
     )

@@ -94,8 +94,16 @@ class ProcessTracker:
     """A process whose presence changes VRRP priorities. Times are in seconds."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
-        extra_keyword("weight", WeightLine(), into="weight_line", doc="Change of the priority; 0: a fault."),
-        extra_keyword("delay", Seconds(0.000001, 3600), doc="Both delays.", unit="s"),
+        extra_keyword(
+            "weight",
+            WeightLine(),
+            into="weight_line",
+            default_text="0",
+            doc="Change of the VRRP priority; with 0 a missing process is a fault.",
+        ),
+        extra_keyword(
+            "delay", Seconds(0.000001, 3600), unit="s", doc="Default of fork_delay and terminate_delay."
+        ),
     )
 
     name: str = ""
@@ -109,13 +117,25 @@ class ProcessTracker:
     reverse: bool = False
     quorum: int = keyword("quorum", Integer(1, 65535), default=1, doc="Number of processes that must run.")
     quorum_max: int | None = keyword(
-        "quorum_max", Integer(0, 65535), default=None, doc="Number of processes that may run."
+        "quorum_max",
+        Integer(0, 65535),
+        default=None,
+        default_text="no limit",
+        doc="Largest number of processes that may run.",
     )
     terminate_delay: float = keyword(
-        "terminate_delay", Seconds(0.000001, 3600), default=0.0, unit="s", doc="Delay before a failure."
+        "terminate_delay",
+        Seconds(0.000001, 3600),
+        default=0.0,
+        unit="s",
+        doc="Time until a process that has ended counts as missing.",
     )
     fork_delay: float = keyword(
-        "fork_delay", Seconds(0.000001, 3600), default=0.0, unit="s", doc="Delay before a success."
+        "fork_delay",
+        Seconds(0.000001, 3600),
+        default=0.0,
+        unit="s",
+        doc="Time until a process that has appeared counts.",
     )
     full_command: bool = keyword(
         "full_command", Flag(), default=False, doc="Compare the command line, not the name of the process."
