@@ -40,18 +40,23 @@ done
 exec chroot root /usr/bin/env -i container=lab SYSTEMD_UNIT_PATH={UNITS} \\
     {PROGRAM} --system --unit=basic.target --log-target=console --log-level=info --show-status=no
 """
+OWN_CGROUP = 'mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec unshare --cgroup --uts "$@"'
 
 
 class Systemd:
-    """Runs in the network of `namespace` until `close`. Paths are those inside."""
+    """Runs in the network of `namespace` until `close`. Paths are those inside.
 
-    def __init__(self, namespace: Namespace, directory: Path) -> None:
+    Several at a time each need a `cgroup`, the directory of a control group that becomes their root.
+    """
+
+    def __init__(self, namespace: Namespace, directory: Path, cgroup: Path | None = None) -> None:
         self.namespace = namespace
         self.log = directory / "systemd.log"
+        apart = ["sh", "-c", OWN_CGROUP, str(cgroup)] if cgroup else []
         with self.log.open("w") as log:
             self.child = namespace.call(
                 subprocess.Popen,
-                ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", BOOT],
+                [*apart, "unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", BOOT],
                 env={**os.environ, "HERE": str(directory)},
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
@@ -74,7 +79,8 @@ class Systemd:
 
     def run(self, *command: str) -> str:
         """Run a command inside and return its output. AssertionError with what is known if it fails."""
-        inside = ["nsenter", f"--target={self.pid}", "--mount", "--pid", "--net", "--root", "--wd", *command]
+        spaces = ("--mount", "--pid", "--net", "--uts")
+        inside = ["nsenter", f"--target={self.pid}", *spaces, "--root", "--wd", *command]
         done = subprocess.run(inside, capture_output=True, text=True, timeout=LIMIT * 4)
         if done.returncode:
             raise AssertionError(f"{command}: {done.stderr or done.stdout}\n{self.log.read_text()[-3000:]}")
