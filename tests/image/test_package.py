@@ -39,6 +39,7 @@ mkdir -p ~/.cache/pip "$0/root/.cache/pip"
 mount --bind ~/.cache/pip "$0/root/.cache/pip"
 mount --rbind /dev "$0/dev"
 mount -t proc proc "$0/proc"
+mount -t sysfs -o ro sys "$0/sys"
 mount -t tmpfs tmpfs "$0/tmp"
 exec chroot "$0" bash -ec "cd /root/keepalive_py; $1"
 """
@@ -122,7 +123,19 @@ def assert_unnoticed(step: dict[str, Any]) -> None:
 
 
 def test_the_demo_runs(machine: Path) -> None:
-    assert "Demo finished." in run_in_tree(machine, DEMO)
+    """First on this machine's kernel; then on one with IPVS, which has no network to install anything."""
+    here = run_in_tree(machine, DEMO)
+    shell = ("bash", "-ec", CHROOT, machine / "root", DEMO.splitlines()[-1])
+    environment = [f"{name}={value}" for name, value in ENVIRONMENT.items()]
+    with_ipvs = subprocess.run(
+        [ROOT / "tests/kernel/boot", "env", "-i", *environment, *shell],
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1600, check=False,
+    ).stdout  # fmt: skip
+
+    assert "with the ipvs dataplane" in with_ipvs
+    for output in (here, with_ipvs):
+        assert "reads the client 198.51.100.7:" in output
+        assert "Demo finished." in output
 
 
 def test_the_package_is_installed_upgraded_and_removed_under_load(

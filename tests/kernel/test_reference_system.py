@@ -1,7 +1,7 @@
 """The commands of docs/reference-system.md, on seven machines with a systemd and files of their own.
 
-Two commands are replaced. `apt-get install` gives the files and services of the packages, which tests/image really
-installs. `ssh` prints what the command prints on node1.
+Two commands are replaced. `apt-get install` gives the files and services of the packages, which tests/image
+really installs. `ssh` prints what the command prints on node1.
 """
 
 from __future__ import annotations
