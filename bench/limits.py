@@ -1,4 +1,4 @@
-"""Gives the commands an input past each limit of docs/config.md, with 500 MB of address space.
+"""Gives the commands an input past each limit of docs/reference-api.md, with 500 MB of address space.
 
     bench/limits.py [WORD...]
 

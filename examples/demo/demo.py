@@ -342,7 +342,7 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep the daemon running until Ctrl-C")
     keep = parser.parse_args().keep
     if not PROGRAM.exists():
-        print(f"{PROGRAM} is not installed: run `tox -e demo`", file=sys.stderr)
+        print(f"{PROGRAM} is not installed: run `pip install .`", file=sys.stderr)
         return 1
     if os.geteuid() == 0 and enter_new_network():
         dataplane, title = "auto", "keepalive-py demo in a network namespace"

@@ -1,7 +1,7 @@
 """The names of earlier releases, which keep working. Pure.
 
 Only the edges of the program use these tables: command line, parser, API, metrics, log and test kit. All
-other code knows the present names alone. docs/upgrade.md lists them for users.
+other code knows the present names alone. docs/reference-api.md lists them for users.
 
 | file | contents |
 |---|---|

@@ -7,6 +7,7 @@ import ast
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -55,7 +56,7 @@ def test_a_command_of_the_pages(command: str) -> None:
 
 
 def test_the_page_lists_every_command_for_configurations() -> None:
-    table = (ROOT / "docs/config.md").read_text().partition("## All commands")[2].partition("\n\nBash")[0]
+    table = (ROOT / "docs/config.md").read_text().partition("## All commands")[2]
     first_column = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)[1:]
     names = {name for cell in first_column for name in re.findall(r"`([a-z]+)", cell)}
     assert names == {
@@ -88,18 +89,32 @@ def test_the_metrics_of_the_reference_exist() -> None:
     assert names <= FAMILIES.keys()
 
 
+@cache
+def program_strings() -> list[str]:
+    return [
+        node.value
+        for path in (ROOT / "keepalive_py").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str)
+    ]
+
+
+def test_the_problems_of_the_reference_exist() -> None:
+    section = (ROOT / "docs/reference-api.md").read_text().partition("## Problems")[2].partition("\n## ")[0]
+    first_column = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
+    kinds = {kind for cell in first_column for kind in re.findall(r"`(\w+)`", cell)}
+
+    assert len(kinds) > 40
+    assert kinds <= set(program_strings())
+
+
 def test_the_log_messages_of_operations_exist() -> None:
     """Compare the text around numbers, names and `…` with the string constants of the program."""
     section = (ROOT / "docs/operations.md").read_text().partition("## Read the log")[2].partition("\n## ")[0]
     first_column = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
     messages = [message for cell in first_column for message in re.findall(r"`([^`]+)`", cell)]
     parts = {part.strip() for text in messages for part in re.split(r"\b(?:[A-Z]\b|\d+%?)|…", text)}
-    constants = "\n".join(
-        node.value
-        for path in (ROOT / "keepalive_py").rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Constant) and isinstance(node.value, str)
-    )
+    constants = "\n".join(program_strings())
 
     assert len(messages) > 10
     assert [part for part in parts if part not in constants] == []

@@ -1,4 +1,4 @@
-"""Input at a limit of docs/config.md works, and input past it is refused with the cause."""
+"""Input at a limit of docs/reference-api.md works, and input past it is refused with the cause."""
 
 from __future__ import annotations
 

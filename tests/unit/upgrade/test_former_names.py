@@ -70,7 +70,7 @@ def get(tmp_path):
 
 
 def test_the_manual_lists_each_former_name():
-    text = (Path(__file__).parents[3] / "docs/upgrade.md").read_text().replace("`--", "`")
+    text = (Path(__file__).parents[3] / "docs/reference-api.md").read_text().replace("`--", "`")
     tables = [names.OPTIONS, names.COMMANDS, names.EVENT_KINDS, names.PYTHON_NAMES, metrics.METRICS]
     tables += [*names.KEYWORDS.values(), *names.IGNORED_KEYWORDS.values(), *names.PYTHON_MEMBERS.values()]
     tables += [shape.names for shape in vars(fields).values() if isinstance(shape, fields.Shape)]
