@@ -139,10 +139,10 @@ async def test_a_server_that_accepts_and_is_silent_gives_no_answer(real: Any) ->
     """The timeout is that of the reply, not that of the connection twice."""
     async with Server(keeps=True) as server:
         began = time.monotonic()
-        verdict = await real.ask(server.check(timeout=0.3))
+        verdict = await real.ask(server.check(timeout=1.5))
 
     assert verdict == Failed(Reason.TIMEOUT, "no answer in time")
-    assert time.monotonic() - began < 0.55
+    assert time.monotonic() - began < 2.75
 
 
 async def test_a_request_to_a_closed_port_is_refused(real: Any) -> None:
