@@ -42,7 +42,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     for name, what in (
         ("ca", "certificates that sign those of etcd"),
         ("certificate", "own certificate"),
-        ("key", "its key"),
+        ("key", "key of that certificate"),
     ):
         parser.add_argument(f"--{name}", metavar="FILE", default="", help=f"file with the {what} (PEM)")
     parser.add_argument("--user", metavar="NAME", default="", help="log in to etcd as NAME")
