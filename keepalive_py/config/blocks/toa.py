@@ -190,7 +190,7 @@ class ListenAddress(Kind):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToaModule:
-    """A kernel module for this host. `layouts` None: those of its flavour."""
+    """What reads the option on this host: a module or program. `layouts` None: those of its flavour."""
 
     name: str
     flavour: str = keyword(

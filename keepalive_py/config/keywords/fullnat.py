@@ -104,32 +104,38 @@ class FullnatKeywords:
         unit="s",
         aliases=("establish_timeout",),
         since="ours",
-        doc="Timeout of idle established connections. DPVS.",
+        doc="Timeout of idle established connections. Only with DPVS.",
     )
     bps: int = keyword(
-        "bps", Integer(0, UINT32), default=0, since="ours", doc="Stored by DPVS 1.10.2, without effect."
+        "bps",
+        Integer(0, UINT32),
+        default=0,
+        since="ours",
+        doc="Bandwidth limit, which DPVS 1.10.2 stores but does not apply.",
     )
     limit_proportion: int = keyword(
         "limit_proportion",
         Integer(0, 100),
         default=0,
         since="ours",
-        doc="Percent of the packets that pass; the others are dropped. 0: all pass. DPVS.",
+        doc="Percent of the packets that pass; the others are dropped. 0: all pass. Only with DPVS.",
     )
     proxy_protocol: str = keyword(
         "proxy_protocol",
         ProxyProtocolKind(),
         default="",
         since="ours",
-        doc="Send the client's address by the PROXY protocol. DPVS.",
+        doc="Send the client's address by the PROXY protocol. Only with DPVS.",
     )
-    quic: bool = keyword("quic", Flag(), default=False, since="ours", doc="The service is QUIC. DPVS.")
+    quic: bool = keyword(
+        "quic", Flag(), default=False, since="ours", doc="Treat the service as QUIC. Only with DPVS."
+    )
     expire_quiescent_conn: bool = keyword(
         "expire_quiescent_conn",
         Flag(),
         default=False,
         since="ours",
-        doc="Close connections of servers with weight 0. DPVS.",
+        doc="Close connections of servers with weight 0. Only with DPVS.",
     )
 
 
