@@ -23,6 +23,7 @@ from keepalive_py.plan.diff import diff
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.steps import Step
 from keepalive_py.problem import merged
+from keepalive_py.system.state_directory import state_directory
 
 EXIT_FATAL = 1
 
@@ -77,6 +78,7 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         warn=lambda text: print(text, file=sys.stderr),
         agent=agent_of(config),
         marks=FwmarkSettings.of(config.global_defs),
+        state=state_directory(options, read_only=True),
     )
     try:
         have = {} if config.global_defs.lvs_flush else await dataplane.read()

@@ -177,7 +177,7 @@ class DaemonRuntime:
             *create_components(
                 balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
             ),
-            BalancerProblems(balancer, self.reloader, components),
+            BalancerProblems(balancer, self.reloader),
             Snmp(context, self.options),
             Dbus(context, {name: handlers[number] for name, number in DBUS_METHODS.items()}),
             watch,
@@ -195,6 +195,7 @@ class DaemonRuntime:
             warn=log.warning if config.virtual_servers else log.logger.debug,
             agent=agent_of(config),
             marks=FwmarkSettings.of(config.global_defs),
+            state=self.state,
         )
 
     def create_engine(self) -> Engine:

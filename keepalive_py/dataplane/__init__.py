@@ -7,7 +7,7 @@
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
-| `dpvs`, `dpvs_client`, `dpvs_reader`, `dpvs_addresses` | DPVS, over the HTTP API of its agent |
+| `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
 | `writer`, `drift` | the task that changes the table, and changes by other programs |
@@ -42,6 +42,7 @@ from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
+from keepalive_py.system.state_directory import StateDirectory
 
 AUTO, DPVS = "auto", "dpvs"
 IPVS, NFTABLES = "ipvs", nftables.NAME
@@ -93,13 +94,19 @@ async def choose(
     warn: Callable[[str], None],
     agent: DpvsAgent | None = None,
     marks: FwmarkSettings | None = None,
+    state: StateDirectory | None = None,
 ) -> Dataplane:
-    """Return the open dataplane `name`; with `marks` one that serves groups by fwmark, if it can.
+    """Return the open dataplane `name`; with `marks` one that serves groups by fwmark, if it can. DPVS keeps
+    in `state` what it cannot read back.
 
     `auto` is IPVS, or nftables if the kernel has none; an IPVS that we may not use is an error. Without both
     it is `memory`, and `warn` says that no traffic is balanced. Raises FeatureMissing, KernelError, and
     ConfigError for an unknown name.
     """
+    if name == DPVS and state:
+        dataplane = await _open(name, namespace, agent)
+        await dataplane.remember_in(state)  # type: ignore[attr-defined]
+        return dataplane
     if name != AUTO:
         return await _with_fwmarks(await _open(name, namespace, agent), namespace, marks, warn)
     try:

@@ -23,6 +23,7 @@ from keepalive_py.dataplane import step_errors
 from keepalive_py.dataplane.dpvs_addresses import DeviceAddresses
 from keepalive_py.dataplane.dpvs_client import HUNG_UP, AgentClient, AgentReply
 from keepalive_py.dataplane.dpvs_reader import DpvsTable
+from keepalive_py.dataplane.dpvs_record import SavedOptions
 from keepalive_py.dataplane.interface import ServiceCounters, StepError
 from keepalive_py.errors import KernelError, WireError
 from keepalive_py.kernel.codecs.ipvs import Inexpressible, OutOfRange
@@ -35,6 +36,7 @@ from keepalive_py.plan.steps import (
     Step,
 )
 from keepalive_py.plan.table import OPTION_NAMES, Service, ServiceKey, Table
+from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.wire import dpvs as wire
 from keepalive_py.wire.dpvs import Request
 
@@ -48,6 +50,7 @@ STATUSES: Final = {
     500: (errno.EIO, "DPVS refused it; the agent's log says why"),
 }
 RECREATE: Final = "remove the service and add it again"
+SAVE_DELAY: Final = 0.2  # s in which changes are collected for the state directory
 
 
 class DpvsDataplane:
@@ -63,6 +66,13 @@ class DpvsDataplane:
         self._table = DpvsTable(self._client)
         self._addresses = DeviceAddresses(self._client, self._agent)
         self._lock = asyncio.Lock()
+        self._saved: SavedOptions | None = None
+        self._saving: asyncio.Task[None] | None = None
+
+    async def remember_in(self, state: StateDirectory) -> None:
+        """Keep what the agent does not tell in `state`, so that the next start need not write it again."""
+        self._saved = SavedOptions(state, self._agent)
+        self._table.inherited = await self._saved.load()
 
     async def open(self) -> None:
         self._client.open()
@@ -71,6 +81,8 @@ class DpvsDataplane:
         """Do nothing: DPVS does not notify of changes."""
 
     async def close(self) -> None:
+        if self._saving is not None:
+            await self._saving
         await self._client.close()
 
     async def is_dead(self) -> bool:
@@ -81,15 +93,40 @@ class DpvsDataplane:
 
     async def read(self) -> Table:
         async with self._lock:
-            self._addresses.doubt()
-            return await self._table.read()
+            return await self._read()
+
+    async def _read(self) -> Table:
+        self._addresses.doubt()
+        is_first = bool(self._table.inherited)
+        table = await self._table.read()
+        for key in self._table.written if is_first else ():
+            self._addresses.adopt(table[key])
+        self._save_soon()
+        return table
+
+    def _save_soon(self) -> None:
+        if self._saved is not None and self._saving is None:
+            self._saving = asyncio.create_task(self._save(self._saved), name="DPVS record")
+
+    async def _save(self, saved: SavedOptions) -> None:
+        await asyncio.sleep(SAVE_DELAY)
+        async with self._lock:
+            try:
+                await saved.save(self._table.written.values())
+            finally:
+                self._saving = None
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         by_service: dict[ServiceKey, list[Step]] = {}
         for step in steps:
             by_service.setdefault(step_errors.service_of(step), []).append(step)
         refusals: list[StepError] = []
+        services = [step.service for step in steps if isinstance(step, AddService | EditService)]
         async with self._lock:
+            if self._saved is not None and services:
+                await self._saved.before_writing(services)
+            if services or any(isinstance(step, DeleteService) for step in steps):
+                self._save_soon()
             for key, own in by_service.items():
                 refusals += await self._run(key, own)
             refusals = await self._without_satisfied(refusals)
@@ -127,7 +164,12 @@ class DpvsDataplane:
                 raise Inexpressible(f"real servers of DPVS keep their first limit_proportion: {RECREATE}")
 
     async def _request(self, key: ServiceKey, request: Request) -> list[StepError]:
-        answer = await self._client.send(request.method, request.path, request.body)
+        try:
+            answer = await self._client.send(request.method, request.path, request.body)
+        except (KernelError, asyncio.CancelledError):
+            if isinstance(request.steps[0], AddService | EditService):  # DPVS may have taken it
+                self._table.written.pop(key, None)
+            raise
         if answer.status == HUNG_UP and request.path.endswith("/rs") and key in self._table.written:
             # An agent that has restarted crashes on the servers of a service until it is sent that service.
             reminder = wire.request(EditService(self._table.written[key]))
@@ -148,8 +190,7 @@ class DpvsDataplane:
         if not any(isinstance(refusal.step, deletions) for refusal in refusals):
             return refusals
         try:
-            self._addresses.doubt()
-            present = await self._table.read()
+            present = await self._read()
         except (KernelError, WireError):
             return refusals
         return [

@@ -41,6 +41,10 @@ class DeviceAddresses:
             self._confirmed.add(each)
         return ""
 
+    def adopt(self, entry: ServiceEntry) -> None:
+        """Take the addresses of a service that an earlier process wrote as ours."""
+        self._ours.update(self._needed(EditService(entry.service), entry))
+
     async def remove_unused(self, table: Table) -> None:
         """Remove our addresses that no service of `table` has. One that DPVS keeps is tried the next time."""
         used = {key.endpoint.address for key in table if key.endpoint}

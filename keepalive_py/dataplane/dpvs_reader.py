@@ -1,7 +1,7 @@
 """The table of DPVS: what its agent tells, completed with what was written.
 
-The agent does not tell `proxy_protocol`, `bps` and `limit_proportion`. A service that this process has not
-written is read with the PROXY protocol `UNKNOWN`, so it differs from every desired one and is written once.
+The agent does not tell `proxy_protocol`, `bps` and `limit_proportion`. A service for which they are not
+known is read with the PROXY protocol `UNKNOWN`, so it differs from every desired one and is written once.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.dpvs_client import AgentClient
+from keepalive_py.dataplane.dpvs_record import Untold
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.errors import KernelError, WireError
 from keepalive_py.kernel.codecs.ipvs import Foreign
@@ -30,12 +31,14 @@ UNKNOWN: Final = "unknown"
 
 class DpvsTable:
     """`entries` is the last reading with the steps since, `written` the services as they were last sent,
-    `with_unnamed` the services that have IPv6 real servers. Calls must not interleave."""
+    `with_unnamed` the services that have IPv6 real servers. `inherited` is what an earlier process wrote,
+    until a reading makes it part of `written`. Calls must not interleave."""
 
     def __init__(self, client: AgentClient) -> None:
         self._client = client
         self.entries: Table = {}
         self.written: dict[ServiceKey, Service] = {}
+        self.inherited: Untold = {}
         self.with_unnamed: set[ServiceKey] = set()
         self._strangers = 0  # unreadable services that were never seen
 
@@ -51,6 +54,7 @@ class DpvsTable:
         self._strangers = unreadable - len(kept)
         table.update((key, self.entries[key]) for key in kept)
         self.entries = table
+        self.inherited = {}
         self.written = {key: service for key, service in self.written.items() if key in table}
         self.with_unnamed = {key for key, (_, item) in listed.items() if wire.has_unnamed_servers(item)}
         return dict(table)
@@ -96,6 +100,8 @@ class DpvsTable:
         return listed, unreadable
 
     def _completed(self, service: Service, item: Json) -> Service:
+        if self.inherited and (options := self.inherited.get(str(service.key))):
+            self.written[service.key] = replace(service, options=replace(service.options, **options))
         written = self.written.get(service.key)
         if written is None:
             return replace(service, options=replace(service.options, proxy_protocol=UNKNOWN))

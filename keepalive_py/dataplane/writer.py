@@ -51,6 +51,7 @@ class TableMirror:
         self.entries: Table = {}
         self.owned: dict[ServiceKey, None] = {}
         self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
+        self.sent = 0  # steps since the start
 
     @property
     def present(self) -> Table:
@@ -101,6 +102,7 @@ class TableMirror:
     async def _apply(self, steps: list[Step]) -> int:
         if not steps:
             return 0
+        self.sent += len(steps)
         refusals = await self.dataplane.apply(steps)
         refused = {id(refusal.step) for refusal in refusals}
         accepted = [step for step in steps if id(step) not in refused] if refused else steps

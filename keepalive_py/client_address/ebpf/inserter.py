@@ -25,6 +25,7 @@ from keepalive_py.kernel.bpf import filters, programs
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, Protocol, packed_ipv6
 from keepalive_py.plan.desired import local_addresses, slots
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.system.state_directory import StateDirectory
@@ -137,6 +138,12 @@ class OptionInserter(Component):
             "trouble": self._error,
             "counters": {name: sum(values) for name, values in program.counters().items()},
         }
+
+    def problems(self) -> list[Problem]:
+        if self._program is None or not self._error:
+            return []
+        what, remedy = "real servers do not get client addresses", "correct `toa { insert }`; see the log"
+        return [Problem("toa_not_inserted", what, "", self._error, remedy)]
 
     async def _end_task(self) -> None:
         task, self._task = self._task, None

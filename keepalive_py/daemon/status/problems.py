@@ -1,4 +1,4 @@
-"""The problems of the table, the checks, the configuration and the insertion of client addresses."""
+"""The problems of the table, the checks and the configuration."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ import errno
 import os
 from collections.abc import Iterator, Sequence
 
-from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.dataplane.step_errors import service_of
@@ -24,8 +22,7 @@ __all__ = ["BalancerProblems"]
 class BalancerProblems(Component):
     name = "balancer"
 
-    def __init__(self, balancer: LoadBalancer, reloader: Reloader, components: Components) -> None:
-        self._components = components
+    def __init__(self, balancer: LoadBalancer, reloader: Reloader) -> None:
         self._balancer = balancer
         self._reloader = reloader
 
@@ -38,9 +35,6 @@ class BalancerProblems(Component):
         yield from merged(_refused_steps(list(writer.step_error_log.logged.values())))
         yield from merged(self._checks_without_result())
         yield from self._configuration()
-        if trouble := self._components.get(OptionInserter).status().get("trouble"):
-            what, remedy = "real servers do not get client addresses", "correct `toa { insert }`; see the log"
-            yield Problem("toa_not_inserted", what, "", trouble, remedy)
 
     def _checks_without_result(self) -> Iterator[Problem]:
         what = "a check cannot run, so a failure of the server goes unnoticed"

@@ -136,6 +136,7 @@ def table_status(writer: TableWriter) -> Json:
         "dataplane": writer.dataplane.name,
         "in_sync": writer.is_synced and not writer.error,
         "trouble": writer.error,
+        "sent_steps": writer.mirror.sent,
         "refused_steps": writer.refused,
         "refusals": [refused_step(refusal) for refusal in islice(refusals.values(), MAX_SHOWN)],
         "repaired": writer.drift.repaired,

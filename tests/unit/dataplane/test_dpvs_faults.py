@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import json
 from dataclasses import replace
 from ipaddress import ip_address
@@ -20,10 +21,13 @@ from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataplane import agent_of, dpvs_client
 from keepalive_py.dataplane.dpvs import DpvsDataplane
+from keepalive_py.diagnosis.doctor import Doctor
+from keepalive_py.diagnosis.report import Step, untested
 from keepalive_py.errors import KernelError
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddDestination, AddService, DeleteService, EditDestination, EditService
 from keepalive_py.plan.table import Destination, ServiceEntry, ServiceOptions
+from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.testing import run_daemon
 
 KEY, NAME = virtual(), "192.0.2.1-80-tcp"
@@ -65,12 +69,14 @@ async def connect(agent):
     """Opens a dataplane, as a start of the daemon does."""
     async with contextlib.AsyncExitStack() as stack:
 
-        async def opened(**settings):
+        async def opened(state=None, **settings):
             plane = DpvsDataplane(
                 DpvsAgent(**{"agent": agent.url, "device": "dpdk0", "timeout": 30, **settings})
             )
             await plane.open()
             stack.push_async_callback(plane.close)
+            if state:
+                await plane.remember_in(state)
             return plane
 
         yield opened
@@ -160,7 +166,7 @@ async def test_a_service_is_refused_if_its_device_is_missing(agent, connect):
     assert agent.services == {}
 
 
-async def test_a_start_writes_each_service_once_and_no_server(agent, connect):
+async def test_a_start_without_saved_state_writes_each_service_once_and_no_server(agent, connect):
     await sync(await connect(), fullnat(proxy_protocol="v2"))
     agent.addresses.clear()
     plane = await connect()
@@ -168,6 +174,86 @@ async def test_a_start_writes_each_service_once_and_no_server(agent, connect):
     assert agent.services[NAME].spec["ProxyProtocol"] == "disable"
     assert agent.forwards(NAME)
     assert await sync(plane, fullnat()) == []
+
+
+@pytest.fixture
+async def state(connect, tmp_path):
+    """The state directory of a daemon that wrote a service with the options that the agent does not tell."""
+    directory = StateDirectory(str(tmp_path))
+    plane = await connect(directory)
+    await sync(plane, fullnat(proxy_protocol="v2", limit_proportion=50))
+    await plane.close()
+    return directory
+
+
+async def test_a_restart_writes_nothing_and_still_owns_the_addresses(agent, connect, state):
+    agent.requests.clear()
+    plane = await connect(state)
+    assert await sync(plane, fullnat(proxy_protocol="v2", limit_proportion=50)) == []
+    assert {method for method, _, _ in agent.requests} == {"GET"}
+    agent.restart_agent()
+    await accept(plane, EditDestination(KEY, replace(RS, weight=7)))
+    assert agent.services[NAME].spec["ProxyProtocol"] == "v2"
+    await accept(plane, DeleteService(KEY))
+    assert agent.addresses == {}
+
+
+async def test_a_restart_notices_what_changed_in_the_configuration_meanwhile(agent, connect, state):
+    plane = await connect(state)
+    (refusal,) = await plane.apply(diff(fullnat(proxy_protocol="v2"), await plane.read()))
+    assert "limit_proportion" in refusal.hint
+    assert len(await sync(plane, fullnat(limit_proportion=50))) == 1
+    assert agent.services[NAME].spec["ProxyProtocol"] == "disable"
+
+
+async def test_a_crash_after_a_write_leaves_no_old_value(agent, connect, state, monkeypatch):
+    monkeypatch.setattr(state, "save", lambda *_: False)
+    await sync(await connect(state), fullnat(limit_proportion=50))
+    await sync(await connect(state), fullnat(proxy_protocol="v2", limit_proportion=50))
+    assert agent.services[NAME].spec["ProxyProtocol"] == "v2"
+
+
+async def test_a_write_without_an_answer_leaves_no_old_value(agent, connect, state):
+    plane = await connect(state)
+    await plane.read()
+    send = plane._client.send
+
+    async def lose_the_answer(method, path, body=None):
+        reply = await send(method, path, body)
+        if path.endswith(NAME):
+            raise KernelError("ask", errno.ETIMEDOUT)
+        return reply
+
+    plane._client.send = lose_the_answer
+    with pytest.raises(KernelError):
+        await sync(plane, fullnat(limit_proportion=50))
+    await plane.close()
+    await sync(await connect(state), fullnat(proxy_protocol="v2", limit_proportion=50))
+    assert agent.services[NAME].spec["ProxyProtocol"] == "v2"
+
+
+async def test_a_restart_with_another_device_adds_the_addresses_there(agent, connect, state):
+    await sync(await connect(state, vip_device="dpdk1"), fullnat(proxy_protocol="v2", limit_proportion=50))
+    assert ("dpdk1", "192.0.2.1") in agent.addresses
+
+
+async def test_a_damaged_record_costs_one_write(connect, state, tmp_path):
+    file = tmp_path / "dpvs_services.json"
+    file.write_text(file.read_text().replace("50", '"50"'))
+    assert len(await sync(await connect(state), fullnat(proxy_protocol="v2", limit_proportion=50))) == 1
+
+
+@pytest.mark.parametrize(("is_dead", "table"), [(False, "servers that get connections"), (True, "cannot")])
+async def test_the_doctor_reads_dpvs_and_names_what_it_cannot_examine(agent, connect, is_dead, table):
+    await sync(await connect(), fullnat())
+    agent.dead = is_dead
+    config = loaded(f"dpvs {{\nagent {agent.url}\n}}\n{CONFIG}").config
+    result = await asyncio.to_thread(Doctor(config, (), None, 1).examine, config.virtual_servers)
+    findings = {each.step: each for each in result.reports[0].findings}
+    assert table in findings[Step.TABLE].note
+    assert findings[Step.CLIENT_ADDRESS] == untested(Step.CLIENT_ADDRESS, "DPVS sends it")
+    assert result.gaps[-1] == "the packets of the dataplane dpvs do not pass this kernel"
+    assert len(result.gaps) == 1 + is_dead
 
 
 async def test_servers_are_changed_after_a_restart_of_the_agent(agent, connect):

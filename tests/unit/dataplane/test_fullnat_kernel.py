@@ -16,12 +16,13 @@ from ipaddress import ip_address
 import pytest
 from strategies import loaded
 
-from keepalive_py.client_address.ebpf.inserter import OptionInserter
+from keepalive_py.client_address.ebpf.inserter import InsertProgram, OptionInserter
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataplane import ipvs, ipvs_socket
 from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
+from keepalive_py.diagnosis import doctor, report
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import ipvs as wire
 from keepalive_py.kernel.codecs.ipvs import FULLNAT, MAINLINE, Command, Flavour
@@ -322,6 +323,32 @@ async def test_problems_come_from_the_kernel_in_use(plane, monkeypatch) -> None:
     assert problems() == [("udp_dropped", "UDP 192.0.2.1:53"), ("not_implemented", "")]
     settings.update(dict.fromkeys(settings, "0"))
     assert problems() == [("toa_not_inserted", ""), ("not_implemented", "")]
+
+
+@pytest.mark.parametrize(
+    ("setting", "finding"),
+    [
+        ("1", report.untested(report.Step.CLIENT_ADDRESS, "the kernel sends it, as option 254 or 200")),
+        ("0", report.failed(report.Step.CLIENT_ADDRESS, patched_kernel.toa_switched_off("TCP 192.0.2.1:53"))),
+    ],
+)
+def test_the_doctor_asks_the_kernel_whether_it_sends_the_client(setting, finding, monkeypatch) -> None:
+    monkeypatch.setattr(doctor, "read_sysctl", {patched_kernel.SENDS_TOA: setting}.get)
+    config, daemon = loaded(NEEDS_MORE).config, doctor.DaemonView(dataplane="memory")
+    result = doctor.Doctor(config, (), daemon, 1).examine(config.virtual_servers[:1])
+    assert result.reports[0].findings[-1] == finding
+
+
+async def test_an_option_that_cannot_be_inserted_is_a_problem_of_the_inserter(monkeypatch) -> None:
+    def refuse(_program):
+        raise OSError("no eBPF")
+
+    monkeypatch.setattr(InsertProgram, "update", refuse)
+    inserter = OptionInserter("ipvs", StateDirectory(""))
+    await inserter.prepare(loaded(NEEDS_MORE).config)
+    (problem,) = inserter.problems()
+    await inserter.close(keep_table=True)
+    assert (problem.kind, problem.evidence.endswith("no eBPF")) == ("toa_not_inserted", True)
 
 
 class StockKernel(FullnatKernel):

@@ -1,0 +1,67 @@
+"""The options of services that the agent of DPVS takes and never tells, saved for the next start.
+
+The file may lack a service, which is then written once more. It must never have a wrong value, so it is
+removed before a service is written with other values.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, Final
+
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.kernel.address_ownership import boot_id
+from keepalive_py.plan.table import Service, ServiceOptions
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
+from keepalive_py.wire.dpvs import UNTOLD
+
+__all__ = ["SavedOptions", "Untold"]
+
+FILE: Final = Format("dpvs_services.json", 1)
+
+Untold = dict[str, dict[str, Any]]  # the options, by the text of their service's key
+
+
+class SavedOptions:
+    """Entries of another boot, agent or choice of devices are not used: their services may lack addresses.
+    Calls must not interleave."""
+
+    def __init__(self, state: StateDirectory, agent: DpvsAgent) -> None:
+        self._state = state
+        self._origin = [boot_id(), agent.agent, agent.device, agent.vip_device, agent.manual_vips]
+        self._saved: Untold | None = {}  # None: the file has another origin
+
+    async def load(self) -> Untold:
+        if found := await asyncio.to_thread(self._state.load, FILE, _parse):
+            origin, services = found
+            self._saved = services if origin == self._origin else None
+        return dict(self._saved or {})
+
+    async def before_writing(self, services: Iterable[Service]) -> None:
+        """Remove the file if it contradicts one of these services."""
+        saved = self._saved
+        if saved is None or any(saved.get(key, new) != new for key, new in _untold(services).items()):
+            await asyncio.to_thread(self._state.remove, FILE.name)
+            self._saved = {}
+
+    async def save(self, services: Iterable[Service]) -> None:
+        """Replace the entries with these services, as they were last written."""
+        untold = _untold(services)
+        if untold == self._saved or self._state.read_only:
+            return
+        if await asyncio.to_thread(self._state.save, FILE, {"origin": self._origin, "services": untold}):
+            self._saved = untold
+
+
+def _untold(services: Iterable[Service]) -> Untold:
+    return {str(each.key): {name: getattr(each.options, name) for name in UNTOLD} for each in services}
+
+
+def _parse(saved: Json) -> tuple[object, Untold]:
+    kinds = {name: type(getattr(ServiceOptions(), name)) for name in UNTOLD}
+    return saved["origin"], {
+        key: {name: typed(options[name], kind) for name, kind in kinds.items()}
+        for key, options in typed(saved["services"], dict).items()
+    }
