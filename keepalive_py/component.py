@@ -35,6 +35,9 @@ class Component:
     def on_events(self, events: Sequence[Event]) -> None:
         """React to changes of health, of the table or of other components."""
 
+    async def refresh(self) -> None:
+        """Fetch what `status` and `problems` need from another process. A reader waits: be quick."""
+
     def status(self) -> Mapping[str, Any]:
         """Return the state of the feature as JSON values: the source for API, CLI, metrics and dumps. It is
         for display: no decision reads it."""

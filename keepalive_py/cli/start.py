@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
@@ -16,11 +17,10 @@ from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
-from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataplane.claims import claim_of
 from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, find_conflicts, find_listener
 from keepalive_py.kernel import namespaces
-from keepalive_py.system import identity, log, log_setup, process, upgrade
+from keepalive_py.system import forked, identity, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
@@ -31,6 +31,7 @@ from keepalive_py.system.tasks import LookupLoop
 __all__ = ["start"]
 
 EXIT_OK, EXIT_FATAL, EXIT_PERMISSION, EXIT_TABLE_MANAGED, EXIT_SOFTWARE = 0, 1, 4, 69, 70
+VRRP_MODULE = "keepalive_py.vrrp.process"
 
 
 def start(options: Options, words: Sequence[str]) -> int:
@@ -68,6 +69,7 @@ def read_and_run(options: Options, words: Sequence[str]) -> int:
     )
     log.info(f"Configuration file {options.template or options.config_file}")
     options = with_absolute_paths(options)
+    gc.freeze()  # a collection of the modules would be a twentieth of the start
     with gc_frozen_after():
         ready = load_at_start(options)
     if ready.instead_of is not None:
@@ -205,6 +207,8 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
     process.allow_core_files(options, log.warning)
     process.raise_descriptor_limit(log.warning)
     process.apply_scheduling(ready.settings, log.warning)
+    if ready.config is not None and ready.config.vrrp_instances and not ready.config.virtual_servers:
+        forked.prepare(VRRP_MODULE, identity.FORKED_VRRP)  # with virtual servers it would keep them for ever
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
             status = runner.run(run_until_stopped(options, ready, files))
@@ -223,4 +227,6 @@ async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths)
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
         return await RealServer(options, ready, ServiceNotifier.take_over()).run()
+    from keepalive_py.daemon.runtime import DaemonRuntime  # after the fork: VRRP does not need it
+
     return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over()).run()

@@ -23,6 +23,9 @@ class Backend(Protocol):
     def response_cache(self) -> ResponseCache:
         """Return the responses that all listeners share."""
 
+    async def refresh(self) -> None:
+        """Fetch what other processes of the daemon know. It is called before each request."""
+
     def unready_reasons(self) -> list[str]:
         """Explain why the daemon is not ready to serve; [] if it is."""
 

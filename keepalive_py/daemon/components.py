@@ -1,53 +1,37 @@
-"""The features of the daemon as an ordered list. To add one, write a package with a `Component` and add it to
-`create_components`."""
+"""The components of the daemon as an ordered list. Those that not every node needs are in `features`."""
 
 from __future__ import annotations
 
-import time
+import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
-from keepalive_py.announcer.component import Announcer
-from keepalive_py.announcer.service_status import ServiceSource
-from keepalive_py.announcer.vip_addresses import DriftHandler
-from keepalive_py.client_address.component import ModuleKeeper
-from keepalive_py.client_address.ebpf.inserter import OptionInserter
-from keepalive_py.cluster.component import ClusterComponent
-from keepalive_py.cluster.membership import NodeParts
-from keepalive_py.cluster.nodes import NodeDescription
-from keepalive_py.cluster.server_health import health_of
-from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.reconcile import DriftPolicy
 from keepalive_py.config.model import Config
-from keepalive_py.control.backend import Configurations
 from keepalive_py.daemon.auto_priority import AutoPriority
-from keepalive_py.daemon.balancer.bound_addresses import BoundAddresses
-from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.balancer.new_checks import run_new_checks
-from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
 from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
-from keepalive_py.dataplane.drift import VIP_MOVED
-from keepalive_py.dataplane.former import FormerDataplane
-from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
-from keepalive_py.dataplane.fullnat.patched_kernel import PatchedKernel, forwarder_of
 from keepalive_py.dataplane.kernel_settings import KernelSettings
-from keepalive_py.dataplane.nftables.component import NftablesOptions
-from keepalive_py.dataplane.session_rules.component import SessionRules
-from keepalive_py.dataplane.table_sizes import TableSizes
-from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.health.events import Event
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.component import VrrpComponent, VrrpOptions
 
-__all__ = ["Components", "create_components"]
+__all__ = ["Components", "create_components", "needs_features"]
+
+BASIC_BLOCKS: Final = frozenset({"control", "webhook"})
+BASIC_FILES: Final = (
+    "config",
+    "drains.",
+    "health.",
+    "overrides.",
+    "owned_services.",
+    "vrrp",
+)  # as they begin
 
 C = TypeVar("C", bound=Component)
 
@@ -57,9 +41,44 @@ class Components:
 
     def __init__(self) -> None:
         self._components: list[Component] = []
+        self._add_late: Callable[[], None] | None = None
+        self._is_needed: Callable[[Config], bool] = lambda config: False
+        self._config: Config | None = None  # that the components run with
+        self._completing = asyncio.Lock()
 
     def add(self, *components: Component) -> None:
         self._components += components
+
+    def insert(self, *components: Component, before: Component) -> None:
+        """A round of calls that has begun does not include them."""
+        place = self._components.index(before)
+        self._components = [*self._components[:place], *components, *self._components[place:]]
+
+    def add_late(self, add: Callable[[], None], is_needed: Callable[[Config], bool]) -> None:
+        """Call `add`, which inserts more components, for the first configuration that needs them or the first
+        reader of the status."""
+        self._add_late, self._is_needed = add, is_needed
+
+    async def complete(self) -> None:
+        """Add the late components, and bring them to the state of the others. Raises ImportError."""
+        async with self._completing:
+            if self._add_late is None:
+                return
+            known = list(self)
+            self._add_late()
+            self._add_late = None
+            if self._config is not None:
+                late = Components()
+                late.add(*(each for each in self if each not in known))
+                await late.prepare(self._config)
+                await late.configure(self._config)
+
+    async def refresh(self) -> None:
+        """Get ready for `status` and `problems`."""
+        await self.complete()
+        for component in self:
+            with log.guard(component.name):
+                await component.refresh()
 
     def __iter__(self) -> Iterator[Component]:
         return iter(self._components)
@@ -69,11 +88,14 @@ class Components:
         return next(component for component in self if isinstance(component, kind))
 
     async def prepare(self, config: Config) -> None:
+        if self._completing.locked() or (self._add_late is not None and self._is_needed(config)):
+            await self.complete()
         for component in self:
             with log.guard(component.name):
                 await component.prepare(config)
 
     async def configure(self, config: Config) -> None:
+        self._config = config
         for component in self:
             with log.guard(component.name):
                 await component.configure(config)
@@ -128,87 +150,36 @@ def create_components(
     state: StateDirectory,
     request_reload: Callable[[], None],
     vrrp_options: VrrpOptions,
-    configurations: Configurations,
 ) -> list[Component]:
-    """Return the features in the order in which they start."""
-    dataplane, writer = balancer.writer.dataplane, balancer.writer
-    modules = ModuleKeeper(state, lambda: balancer.on_change())
-    source = ServiceSource(
-        clock=balancer.engine.clock,
-        services=lambda: balancer.services,
-        table=lambda: writer.mirror.present,
-        is_table_synced=lambda: writer.is_synced,
-        fwmarks=lambda: balancer.desired.fwmarks,
-        module_status=modules.standing,
-    )
-    drift = DriftHandler(
-        lambda: writer.policy.drift is DriftPolicy.REPAIR, lambda text: writer.drift.count(VIP_MOVED, text)
-    )
-    node = Node(state)
-    diagnosis = Diagnosis(
-        DiagnosisSource(writer, source.fwmarks, lambda: balancer.running.loaded.diagnostics), node
-    )
-    announcer = Announcer(source, dataplane, drift, balancer.event_log, balancer.statistics.events, node)
-    balancer.on_change = announcer.wake
-    settings = KernelSettings(dataplane)
+    """Return the components that every node has, in the order in which they start."""
+    dataplane = balancer.writer.dataplane
+    node, settings = Node(state), KernelSettings(dataplane)
     vrrp = VrrpComponent(
         balancer.event_log, notifier, balancer.engine.launcher, balancer.event_checks.bfd,
         lambda: balancer.services, settings.on_vrrp_role, vrrp_options, node,
     )  # fmt: skip
-    node.holders += [announcer, vrrp]
-    replicator = SessionReplicator(forwarder_of(dataplane), state)
-    description = NodeDescription(
-        lambda: balancer.services,
-        node.addresses,
-        lambda: replicator.published_address,
-        configurations,
-    )
-    switch = FileSwitch(lambda: balancer.services, configurations, lambda: run_new_checks(balancer))
-    cluster = ClusterComponent(
-        NodeParts(
-            balancer.overrides,
-            description,
-            switch,
-            state,
-            configurations,
-            replicator.on_nodes,
-            lambda endpoints: health_of(balancer.services, endpoints),
-            lambda: node.drains.of(None, time.time()),
-        )  # fmt: skip
-    )
-    node.on_change = lambda: cluster.on_events(())
-    cluster_drains = ClusterDrains(balancer)
-    description.completed_drains, cluster_drains.on_change = cluster_drains.completed, node.on_change
-    bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
-    node.holders.append(bound)
+    node.holders.append(vrrp)
     return [
         node,
         settings,
-        FormerDataplane(dataplane, state),
-        NftablesOptions(dataplane.name),
-        SessionRules(dataplane, lambda: balancer.desired.fwmarks),
-        TableSizes(dataplane.name),
-        # Before the announcer, which may wait for a drain: the addresses decide which services are checked.
-        HaSuspend(balancer),
-        modules,  # before the announcer, which asks for their state
-        OptionInserter(forwarder_of(dataplane), state),
-        PatchedKernel(dataplane),
-        # Before the announcer, too: a node needs its copies before it gets traffic.
-        replicator,
-        diagnosis,  # before the announcer and VRRP, which take no address that cannot be forwarded
-        announcer,
         vrrp,
-        # After the announcer, which withdraws services while their local addresses are still there.
-        LocalAddresses(dataplane.name, state.path),
         balancer.event_checks,
         balancer.overrides,
         balancer.flow_expiry,
-        cluster_drains,
-        bound,
         IgnoredSettings(balancer.running, dataplane.service_options),
-        cluster,  # after the overrides, which it changes
         ReloadTimeFile(request_reload),
         AutoPriority(),
         # After all that cause events: its scripts and mails are the last to end.
         notifier,
     ]
+
+
+def needs_features(config: Config, state: StateDirectory) -> bool:
+    """Tell whether those of `daemon.features` may have work: in `config`, or to undo what an earlier run has
+    left."""
+    return bool(
+        config.virtual_servers
+        or config.local_address_groups
+        or config.extensions.keys() - BASIC_BLOCKS
+        or not all(name.startswith(BASIC_FILES) for name in state.names())
+    )

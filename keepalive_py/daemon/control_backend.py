@@ -30,12 +30,10 @@ from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.status import dump
+from keepalive_py.daemon.status.context import NO_COUNTERS, AllCounters, SnapshotContext
 from keepalive_py.daemon.status.overview import overview_rows
 from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import (
-    NO_COUNTERS,
-    AllCounters,
-    SnapshotContext,
     check,
     real_server,
     sections,
@@ -81,6 +79,9 @@ class ControlBackend:
     @property
     def event_log(self) -> EventLog:
         return self._balancer.event_log
+
+    async def refresh(self) -> None:
+        await self._components.refresh()
 
     def unready_reasons(self) -> list[str]:
         writer, reasons = self._balancer.writer, []

@@ -8,7 +8,7 @@ from typing import ClassVar
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.status.snapshot import SnapshotContext
+from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
 from keepalive_py.vrrp.component import VrrpComponent

@@ -14,19 +14,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cluster.component import ClusterComponent
+from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.control.backend import Backend
 from keepalive_py.control.service import ControlService
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components, create_components
-from keepalive_py.daemon.control_backend import ControlBackend, config_source
+from keepalive_py.daemon.components import Components, create_components, needs_features
+from keepalive_py.daemon.late_backend import LateBackend
 from keepalive_py.daemon.on_demand import Dbus, Snmp
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
@@ -36,15 +39,14 @@ from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.status.dump_files import DumpFiles
+from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
-from keepalive_py.daemon.status.snapshot import SnapshotContext
 from keepalive_py.daemon.stored_data import StoredData
 from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.daemon.upgrade_requests import UpgradeRequests
-from keepalive_py.dataplane import agent_of, choose
+from keepalive_py.dataplane import AUTO, IPVS, agent_of, choose
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
 from keepalive_py.notify.notifier import Notifier
@@ -62,6 +64,10 @@ from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.vrrp.component import VrrpOptions
+
+if TYPE_CHECKING:
+    from keepalive_py.daemon.control_backend import ControlBackend
+    from keepalive_py.daemon.status.dump_files import DumpFiles
 
 __all__ = ["DaemonRuntime"]
 
@@ -81,7 +87,6 @@ class DaemonRuntime:
     balancer: LoadBalancer  # these exist after `build`
     components: Components
     reloader: Reloader
-    backend: ControlBackend
 
     def __init__(
         self, options: Options, loaded: LoadedConfig, paths: Paths, systemd: ServiceNotifier
@@ -99,7 +104,8 @@ class DaemonRuntime:
         self.upgrades = UpgradeRequests(self.stopping)
         self.claim: TableClaim | None = None
         self.tasks: list[asyncio.Task[None]] = []
-        self.dump_files: DumpFiles | None = None  # after `build`
+        self.context: SnapshotContext | None = None  # after `build`
+        self.dump_files: DumpFiles | None = None  # after the first dump
 
     async def run(self) -> int:
         """Run until a signal ends the daemon. Returns the exit status."""
@@ -115,12 +121,11 @@ class DaemonRuntime:
             self.systemd.failed(number)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
         self.start_task(self.reloader.run(), "reload")
-        wait_turn = self.components.get(ClusterComponent).wait_turn
-        self.start_task(self.upgrades.serve(self.reloader, wait_turn, self.components), "upgrade")
+        self.start_task(self.upgrades.serve(self.reloader, self.wait_turn, self.components), "upgrade")
         self.start_task(self.notify_watchdog(), "watchdog")
         self.start_task(reap_orphans(), "orphans")
         if self.options.dump_config:
-            self.dump(DumpFiles.log_vrrp)
+            self.dump(lambda files: files.log_vrrp())
         log.info("Startup complete")
         await self.stopping.wait()
         await self.stop()
@@ -164,19 +169,15 @@ class DaemonRuntime:
             lambda: self.upgrades.is_accepted,
             self.options.log_detail > 0,
         )
-        requests = ConfigRequests(self.reloader)
-        backend = self.backend = ControlBackend(balancer, components, requests, self.started_at)
+        self.requests = ConfigRequests(self.reloader)
+        backend = cast(Backend, LateBackend(balancer.event_log, lambda: self.backend))
         control = ControlService(
             backend, self.paths.control, log.warning, log.internal_error, self.options.control_group
         )
-        backend.config_source = config_source(self.options)
-        backend.webhooks = control.webhooks.status
         handlers = self.signal_handlers()
         context = SnapshotContext(balancer, components, self.started_at)
         components.add(
-            *create_components(
-                balancer, notifier, self.state, self.reload_requested.set, vrrp_options, requests
-            ),
+            *create_components(balancer, notifier, self.state, self.reload_requested.set, vrrp_options),
             BalancerProblems(balancer, self.reloader),
             Snmp(context, self.options),
             Dbus(context, {name: handlers[number] for name, number in DBUS_METHODS.items()}),
@@ -185,12 +186,38 @@ class DaemonRuntime:
             # Last: webhooks report what the others do, and at a stop the API is the first to go.
             control,
         )
-        self.dump_files = DumpFiles(context, self.paths)
+        components.add_late(self.add_features, lambda config: needs_features(config, self.state))
+        self.context = context
+
+    def add_features(self) -> None:
+        from keepalive_py.daemon.features import add_features
+
+        add_features(self.components, self.balancer, self.state, self.requests)
+
+    @cached_property
+    def backend(self) -> ControlBackend:
+        from keepalive_py.daemon.control_backend import ControlBackend, config_source
+
+        backend = ControlBackend(self.balancer, self.components, self.requests, self.started_at)
+        backend.config_source = config_source(self.options)
+        backend.webhooks = self.components.get(ControlService).webhooks.status
+        return backend
+
+    async def wait_turn(self) -> None:
+        """Return when no other node of the cluster is upgraded."""
+        if cluster_of(self.running.config.extensions) is not None:
+            from keepalive_py.cluster.component import ClusterComponent
+
+            await self.components.get(ClusterComponent).wait_turn()
 
     async def open_dataplane(self) -> Dataplane:
-        config = self.running.config
+        config, name = self.running.config, self.options.dataplane
+        if name == AUTO and not self.options.serve_checkers:  # for the sync daemon, which only IPVS has
+            with contextlib.suppress(FeatureMissing):
+                return await choose(IPVS, namespace=config.global_defs.net_namespace_ipvs, warn=log.warning)
+            name = "memory"
         return await choose(
-            self.options.dataplane,
+            name,
             namespace=config.global_defs.net_namespace_ipvs,
             warn=log.warning if config.virtual_servers else log.logger.debug,
             agent=agent_of(config),
@@ -230,9 +257,9 @@ class DaemonRuntime:
             signal.SIGHUP: self.reload_requested.set,
             signal.SIGTERM: self.stopping.set,
             signal.SIGINT: self.on_interrupt,
-            signal.SIGUSR1: lambda: self.dump(DumpFiles.data),
-            signal.SIGUSR2: lambda: self.dump(DumpFiles.statistics),
-            SIGNAL_JSON: lambda: self.dump(DumpFiles.as_json),
+            signal.SIGUSR1: lambda: self.dump(lambda files: files.data()),
+            signal.SIGUSR2: lambda: self.dump(lambda files: files.statistics()),
+            SIGNAL_JSON: lambda: self.dump(lambda files: files.as_json()),
             SIGNAL_CLEAR: lambda: self.dump(lambda files: files.statistics(clears_vrrp=True)),
             upgrade.SIGNAL: self.upgrades.requested.set,
         }
@@ -242,7 +269,10 @@ class DaemonRuntime:
             self.stopping.set()
 
     def dump(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
-        if self.dump_files is not None:  # otherwise the daemon is still starting
+        if self.context is not None:  # otherwise the daemon is still starting
+            from keepalive_py.daemon.status.dump_files import DumpFiles
+
+            self.dump_files = self.dump_files or DumpFiles(self.context, self.paths)
             self.dump_files.start(write)
 
     async def notify_watchdog(self) -> None:

@@ -8,8 +8,8 @@ import shlex
 from collections.abc import Iterator
 from typing import ClassVar, Final
 
-from keepalive_py.announcer.component import block_of
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload import generations
 from keepalive_py.dataclasses import asdict, dataclass
@@ -47,8 +47,8 @@ class StoredData(Component):
         self._announcer_directory = ""
 
     async def configure(self, config: Config) -> None:
-        block = block_of(config)
-        if block is not None and block.state_directory != self._announcer_directory:
+        block = next(iter(config.extensions.get("bgp_announcer", ())), None)
+        if isinstance(block, BgpAnnouncer) and block.state_directory != self._announcer_directory:
             self._announcer_directory = block.state_directory
             await asyncio.to_thread(self._save_owner, StateDirectory(block.state_directory))
 

@@ -12,8 +12,6 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
-import email.header
-import email.utils
 import time
 from collections.abc import Callable, Sequence
 
@@ -189,6 +187,8 @@ def command(verb: str, argument: str) -> bytes:
 
 def content(settings: MailSettings, message: MailMessage) -> bytes:
     """Return headers and body, with doubled dots and the final dot (RFC 5321 section 4.5.2)."""
+    import email.utils
+
     headers = [
         f"Date: {email.utils.formatdate(message.time or time.time(), localtime=True)}",
         f"From: {mailbox(settings.sender or '')}",
@@ -209,6 +209,8 @@ def content(settings: MailSettings, message: MailMessage) -> bytes:
 
 def header_text(text: str) -> str:
     """Encode text by RFC 2047 unless a reader would show it as it is."""
+    import email.header
+
     text = one_line(text).encode("utf-8", "replace").decode()
     if text.isascii() and text.isprintable() and "=?" not in text:
         return text
@@ -216,12 +218,16 @@ def header_text(text: str) -> str:
 
 
 def mailbox(text: str) -> str:
+    import email.utils
+
     name, address = email.utils.parseaddr(one_line(text))
     return one_line(text) if name.isascii() else f"{header_text(name)} <{address}>"
 
 
 def bare_address(text: str) -> str:
     """Return `lb@example.org` for `"Load balancer" <lb@example.org>`."""
+    import email.utils
+
     _name, address = email.utils.parseaddr(text)
     return address or text
 

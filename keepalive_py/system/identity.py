@@ -15,6 +15,7 @@ from typing import Final
 
 __all__ = [
     "COMPATIBLE",
+    "FORKED_VRRP",
     "KEEPALIVED",
     "OUR_SIGNAL",
     "SENDER",
@@ -26,6 +27,7 @@ __all__ = [
 
 COMPATIBLE: Final = "Keepalived v2.2.7 (01/16,2022)"  # the release that the tests compare with
 KEEPALIVED: Final = "keepalived"
+FORKED_VRRP: Final = "keepalive-vrrp"  # the command line of that process under our own name
 OUR_SIGNAL: Final = signal.SIGRTMIN + 10
 SENDER: Final = "_sender"  # a field of a log line: the title and the pid of the worker that sent it
 PR_SET_MM, PR_SET_MM_ARG_END = 35, 9  # linux/prctl.h

@@ -28,7 +28,7 @@ import structlog
 
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.system import identity, log
+from keepalive_py.system import forked, identity, log
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.subprocesses import Process, start_python
 
@@ -154,7 +154,7 @@ class WorkerProcess:
         self.descriptors: tuple[int, ...] = ()  # that the process inherits
         self.words: Sequence[str] = ()  # a command line that the process shows as its own
         self._channel: Channel | None = None
-        self._process: Process | None = None
+        self._process: Process | forked.Forked | None = None
         self._started_at = 0.0
         self._delay = 0.0
         self._restart: asyncio.Task[None] | None = None
@@ -168,16 +168,17 @@ class WorkerProcess:
             log.logger.error(f"Cannot start {self.title}: {error.strerror}; retrying", kind="worker")
             self._restart = asyncio.get_running_loop().create_task(self._start_later(), name=self.title)
 
-    async def _spawn(self) -> None:
+    def _create(self) -> tuple[Process | forked.Forked, socket.socket]:
         ours, theirs = socket.socketpair()
         with theirs:
             try:
-                self._process = start_python(
-                    self.module, theirs.fileno(), *self.descriptors, words=self.words
-                )
+                return start_python(self.module, theirs.fileno(), *self.descriptors, words=self.words), ours
             except OSError:
                 ours.close()
                 raise
+
+    async def _spawn(self) -> None:
+        self._process, ours = forked.take(self.module, self.descriptors) or self._create()
         self._started_at = time.monotonic()
         self._closed.clear()
         channel = Channel(self._receive, self._on_close)
@@ -261,7 +262,7 @@ DUMP_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, sign
 Serve = Callable[[Channel, asyncio.Queue[Any]], Awaitable[None]]
 
 
-def run_worker(serve: Serve) -> int:
+def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> int:
     """Run the worker's side: the last argument of the command line is the descriptor of the channel.
 
     `serve` gets the channel and the queue of received messages; None is the last, when the main process
@@ -281,7 +282,8 @@ def run_worker(serve: Serve) -> int:
             )
     end = socket.socket(fileno=int(sys.argv[-1]))
     end.set_inheritable(False)
-    asyncio.run(_serve(serve, end))
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
+        runner.run(_serve(serve, end))
     return 0
 
 

@@ -112,6 +112,7 @@ class InProcessDaemon(DaemonRuntime):
 
     async def build(self) -> None:
         await super().build()
+        await self.components.complete()
         announcer = self.components.get(Announcer)
         announcer.open_kernel = lambda: self.environment.network
         announcer.open_listener = self.environment.network.listener

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final
@@ -38,6 +39,7 @@ __all__ = ["VrrpComponent"]
 
 STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
+STATUS_TIMEOUT: Final = 0.5  # s for which a reader waits
 DUMP_TIMEOUT: Final = 10.0  # s
 REFUSAL_TIME: Final = 30.0  # s for which a refused advert is a problem
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
@@ -81,7 +83,8 @@ class VrrpComponent(Component):
         self._worker: Supervisor | None = None
         self._launcher = launcher
         self._scripts = messages.SpareScripts()
-        self._ticks = 0
+        self._fresh_until = 0.0  # of the status
+        self._has_status = asyncio.Event()
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
@@ -115,6 +118,8 @@ class VrrpComponent(Component):
             values = self._trackers.values
             self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
             self._worker.send(self._scripts)
+            self._worker.send_heartbeats()
+            self._request_status()
             if config.global_defs.fifo_write_vrrp_states_on_reload:
                 self._notifications.repeat_states(self._instances)
 
@@ -143,6 +148,15 @@ class VrrpComponent(Component):
 
     def on_events(self, events: Sequence[Event]) -> None:
         self._trackers.evaluate_services()
+
+    async def refresh(self) -> None:
+        if self._worker is not None and time.monotonic() >= self._fresh_until:
+            self._request_status()
+            self._worker.send_heartbeats()
+            self._fresh_until = time.monotonic() + len(self._settings.routers) / INSTANCES_PER_SECOND
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(STATUS_TIMEOUT):
+                    await self._has_status.wait()
 
     def status(self) -> Mapping[str, Any]:
         if self._worker is None:
@@ -276,11 +290,11 @@ class VrrpComponent(Component):
             )
         self._instances, self._groups = {}, {}
 
-    def _greeting(self, predecessor: int | None) -> Iterator[object]:
+    def _greeting(self, predecessor: int | None, alarm: int | None) -> Iterator[object]:
         """Yield the whole state. After a crash the addresses are still set, and masters continue."""
         yield messages.Configure(
             self._settings, tuple(sorted(self._masters)), self._options.state.path, self._yielding(),
-            self._inherited, self._trackers.values, predecessor,
+            self._inherited, self._trackers.values, predecessor, alarm,
         )  # fmt: skip
         yield self._scripts
         yield messages.RequestStatus()
@@ -289,12 +303,9 @@ class VrrpComponent(Component):
         if self._worker is not None:
             self._worker.send(messages.TrackerValues(tuple(values)))
 
-    def _on_tick(self) -> None:
+    def _on_tick(self) -> bool:
         self._trackers.on_tick()
-        self._ticks += 1
-        if self._worker is not None and self._ticks * INSTANCES_PER_SECOND >= len(self._settings.routers):
-            self._ticks = 0
-            self._worker.send(messages.RequestStatus())
+        return self._settings.tracks_results
 
     def _on_message(self, message: object) -> None:
         if isinstance(message, messages.StateChanged):
@@ -305,6 +316,7 @@ class VrrpComponent(Component):
             self._notifications.on_lower_priority(message)
         elif isinstance(message, messages.PriorityChanged):
             self._notifications.on_priority(message)
+            self._request_status_soon()
         elif isinstance(message, messages.AdvertRefused):
             also = ": both nodes may be masters" if message.is_master else ""
             self._event_log.record(
@@ -318,6 +330,7 @@ class VrrpComponent(Component):
         elif isinstance(message, messages.Status):
             is_first = not self._instances  # instances that continue report no change
             self._instances, self._groups = dict(message.instances), message.groups
+            self._has_status.set()
             if is_first and self._instances:
                 self._node.on_change()
         for observer in self.observers:
@@ -343,10 +356,14 @@ class VrrpComponent(Component):
         else:
             self._masters.discard(name)
         self._node.on_change()
+        self._request_status_soon()
+
+    def _request_status_soon(self) -> None:
         if self._status_request is None:
             self._status_request = asyncio.get_running_loop().call_later(STATUS_DELAY, self._request_status)
 
     def _request_status(self) -> None:
         self._status_request = None
+        self._has_status.clear()
         if self._worker is not None:
             self._worker.send(messages.RequestStatus())

@@ -32,26 +32,45 @@ def parent_time() -> int:
 
 
 class MainWatch:
-    """Calls `on_change(True)` when the main process is silent, and `on_change(False)` when it is back."""
+    """Calls `on_change(True)` when the main process is silent, and `on_change(False)` when it is back.
 
-    def __init__(self, on_change: Callable[[bool], None], used_time: Callable[[], int] = parent_time) -> None:
+    Silence counts only while `is_needed`: otherwise the main process sends no heartbeats."""
+
+    def __init__(
+        self,
+        on_change: Callable[[bool], None],
+        used_time: Callable[[], int] = parent_time,
+        is_needed: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._is_needed = is_needed
         self.is_silent = self.is_upgrading = False
         self._on_change = on_change
         self._used_time = used_time
         self._ticks = self._idle_ticks = 0
         self._time: int | None = None
         self._loop = asyncio.get_running_loop()
-        self._timer = self._loop.call_later(2 * TICK, self._tick)
+        self._timer: asyncio.TimerHandle | None = None
+        self.start()
+
+    def start(self) -> None:
+        """Watch again, because `is_needed` may have changed."""
+        if self._timer is None:
+            self._ticks, self._idle_ticks, self._time = 0, 0, None
+            self._timer = self._loop.call_later(2 * TICK, self._tick)
 
     def on_message(self) -> None:
-        self._ticks, self._idle_ticks, self._time = 0, 0, None
-        self._timer.cancel()
-        self._timer = self._loop.call_later(2 * TICK, self._tick)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+        self.start()
         if self.is_silent:
             self.is_silent = False
             self._on_change(False)
 
     def _tick(self) -> None:
+        if not (self.is_upgrading or self._is_needed()):
+            self._timer = None
+            return
         before, self._time = self._time, self._used_time()
         self._ticks += 1
         self._idle_ticks = self._idle_ticks + 1 if before in (None, self._time) else 0

@@ -56,7 +56,7 @@ class Configure:
     `state_directory`: "" if nothing is saved. `yielding`: see YieldMastership; it has to be known at the
     start, because a router with priority 255 is master at once. `inherited`: masters that were taken over
     from keepalived. `values`: all known results of tracked objects. `predecessor`: the descriptor of the
-    socket to the process that this one continues."""
+    socket to the process that this one continues. `alarm`: that of the timer of `event_loop`."""
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
@@ -65,6 +65,7 @@ class Configure:
     inherited: tuple[str, ...] = ()
     values: Mapping[TrackedObject, int] = field(default_factory=dict)
     predecessor: int | None = None
+    alarm: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The VRRP process. The main process starts it with `python -m`, and sends it `messages`.
+"""The VRRP process. The main process forks it or starts it with `python -m`, and sends it `messages`.
 
 It has a process of its own so that adverts leave on time while the main process loads a large configuration.
 If the main process ends, this one gives up its addresses. In an upgrade it goes on until the VRRP process of
@@ -21,6 +21,7 @@ from keepalive_py.system import log, succession
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.event_loop import VrrpLoop
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.linux import LinuxKernel, has_routes
 from keepalive_py.vrrp.main_watch import MainWatch, SpareNotifier
@@ -48,7 +49,7 @@ class VrrpProcess:
         self.interfaces.adopt(self.kernel.record.inherited(self.kernel.table))
         self.speaker: Speaker = Speaker(self.interfaces, self._notify)
         self.spare = SpareNotifier()
-        self.watch = MainWatch(self._on_silence)
+        self.watch = MainWatch(self._on_silence, is_needed=self._depends_on_main)
         self._scheduled: ProcessSettings | None = None
 
     def handle(self, message: object) -> None:
@@ -111,8 +112,12 @@ class VrrpProcess:
     def _notify(self, message: object) -> None:
         self.channel.send(message)
         self.spare.note(message)
+        self.watch.start()
         if self.watch.is_silent:
             asyncio.get_running_loop().call_soon(self.spare.run)  # after the addresses
+
+    def _depends_on_main(self) -> bool:
+        return bool(self.spare.unhandled) or self.speaker.settings.tracks_results
 
     def _on_silence(self, is_silent: bool) -> None:
         if is_silent:
@@ -148,6 +153,7 @@ class VrrpProcess:
     async def wait_for_successor(self) -> None:
         """Go on without a main process. Return only if no program continues."""
         self.watch.is_upgrading = True
+        self.watch.start()
         self.spare.unhandled.clear()
         self.channel.send(messages.Stopped())
         end = await self.channel.detach()
@@ -171,6 +177,8 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     message = await received.get()
     if not isinstance(message, messages.Configure):
         return
+    if message.alarm is not None and isinstance(loop := asyncio.get_running_loop(), VrrpLoop):
+        loop.use_alarm(message.alarm)
     process = VrrpProcess(channel, message.state_directory)
     while message is not None and not isinstance(message, messages.Stop | messages.GoOn):
         with log.guard("VRRP"):
@@ -199,7 +207,7 @@ def report_masters(speaker: Speaker, inherited: tuple[str, ...]) -> None:
 
 
 def main() -> int:
-    return run_worker(serve)
+    return run_worker(serve, VrrpLoop)
 
 
 if __name__ == "__main__":

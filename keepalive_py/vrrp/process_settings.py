@@ -49,3 +49,8 @@ class VrrpSettings:
         """Tell whether the configuration needs a VRRP process."""
         static = self.interfaces
         return bool(self.routers or static.static_addresses or static.static_routes or static.static_rules)
+
+    @property
+    def tracks_results(self) -> bool:
+        """Tell whether a router depends on something that the main process watches."""
+        return any(tracked.kind != "interface" for router in self.routers for tracked in router.trackers)

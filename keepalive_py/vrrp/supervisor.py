@@ -1,4 +1,7 @@
-"""The VRRP process as the main process sees it: its start, its signs of life, and its end."""
+"""The VRRP process as the main process sees it: its start, its signs of life, and its end.
+
+Heartbeats are sent only while one side waits for the other: see `event_loop` and `main_watch`.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.stored import Json
 from keepalive_py.system.worker import WorkerProcess
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.event_loop import open_alarm
 from keepalive_py.vrrp.scheduling import hasten_start
 
 __all__ = ["Supervisor"]
@@ -29,14 +33,14 @@ REPORT_TIME: Final = 600.0  # s for which a replaced process is a problem
 
 
 class Supervisor:
-    """`greeting` returns the first messages for each process; it gets `Configure.predecessor`. `pid_file` ""
-    writes none."""
+    """`greeting` returns the first messages for each process; it gets `Configure.predecessor` and `alarm`.
+    `on_tick` returns whether the process needs further heartbeats. `pid_file` "" writes none."""
 
     def __init__(
         self,
         on_message: Callable[[object], None],
-        greeting: Callable[[int | None], Iterable[object]],
-        on_tick: Callable[[], None],
+        greeting: Callable[[int | None, int | None], Iterable[object]],
+        on_tick: Callable[[], bool],
         pid_file: str,
     ) -> None:
         self.process = WorkerProcess(TITLE, MODULE, self._receive, self._on_start)
@@ -52,6 +56,8 @@ class Supervisor:
         self._answered = asyncio.Event()
         self._stopped = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
+        self._alarm: int | None = None
+        self._is_due = False  # a heartbeat, or the answer to one
 
     def send(self, message: object) -> None:
         self.process.send(message)
@@ -89,20 +95,29 @@ class Supervisor:
     def _end_predecessor(self) -> None:
         if self._predecessor is not None:
             self._predecessor.dismiss(cleans_up=False)
-            self._predecessor, self.process.descriptors = None, ()
+            self._predecessor = None
+            self._pass_descriptors()
+
+    def _pass_descriptors(self) -> None:
+        descriptors = self._alarm, self._predecessor and self._predecessor.end.fileno()
+        self.process.descriptors = tuple(each for each in descriptors if each is not None)
 
     async def start(self) -> None:
-        if self._predecessor is not None:
-            self.process.descriptors = (self._predecessor.end.fileno(),)
+        with contextlib.suppress(OSError):  # then the heartbeats never pause
+            self._alarm = open_alarm()
+            asyncio.get_running_loop().add_reader(self._alarm, self._on_alarm)
+        self._pass_descriptors()
         await self.process.start()
-        self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+        self.send_heartbeats()
 
     def _on_start(self) -> None:
         if self.process.pid is not None and self._predecessor is None:  # with one there is no hurry
             hasten_start(self.process.pid)
         self._handled, self._silent_ticks, self._max_ticks = 0, 0, START_TICKS
-        for message in (*self._greeting(next(iter(self.process.descriptors), None)), messages.Heartbeat(0)):
+        predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
+        for message in (*self._greeting(predecessor, self._alarm), messages.Heartbeat(0)):
             self.send(message)
+        self.send_heartbeats()
         if self._predecessor is None:
             self._write_pid()
 
@@ -118,7 +133,7 @@ class Supervisor:
     def _receive(self, message: object) -> None:
         self._silent_ticks = 0
         if isinstance(message, messages.Heartbeat):
-            self._max_ticks = HUNG_TICKS
+            self._max_ticks, self._is_due = HUNG_TICKS, message.handled != self._handled
             self._answered.set()
             if self._predecessor is not None:
                 self._end_predecessor()
@@ -126,11 +141,31 @@ class Supervisor:
         elif isinstance(message, messages.Stopped):
             self._stopped.set()
         else:
-            self._handled += isinstance(message, messages.StateChanged | messages.GroupChanged)
+            if isinstance(message, messages.StateChanged | messages.GroupChanged):
+                self._handled += 1
+                self.send_heartbeats()
             self._on_message(message)
 
+    def send_heartbeats(self) -> None:
+        """Send one each tick, until the process has answered and needs no more."""
+        self._is_due = True
+        if self._timer is None and not self.process.is_stopping:
+            self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+
+    def _on_alarm(self) -> None:
+        assert self._alarm is not None
+        with contextlib.suppress(BlockingIOError):  # the process has moved the timer meanwhile
+            os.read(self._alarm, 8)
+            if self._timer is None:
+                self._silent_ticks = LATE_TICKS - 1
+                self.send(messages.Heartbeat(self._handled))
+                self.send_heartbeats()
+
     def _tick(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+        self._timer = None
+        if not (self._on_tick() or self._is_due or self._alarm is None):
+            return
+        self.send_heartbeats()
         self._silent_ticks += 1
         if self._silent_ticks == self._max_ticks and self.process.is_connected:
             text = f"The VRRP process has not answered for {self._max_ticks * TICK:g} s: replacing it"
@@ -138,7 +173,6 @@ class Supervisor:
             self._replaced_at = time.monotonic()
             self.process.kill()
         self.send(messages.Heartbeat(self._handled))
-        self._on_tick()
 
     async def wait_for_answer(self) -> bool:
         """Tell whether the process works."""
@@ -160,6 +194,11 @@ class Supervisor:
     async def _send_last(self, message: object) -> bool:
         if self._timer is not None:
             self._timer.cancel()
+        if self._alarm is not None:
+            asyncio.get_running_loop().remove_reader(self._alarm)
+            os.close(self._alarm)
+            self._alarm = None
+            self._pass_descriptors()
         self.process.is_stopping = True
         self.send(message)
         if not await self._wait(self._stopped):

@@ -133,6 +133,7 @@ STARTING_MODULES = {"multiprocessing", "pty"}
 MAY_START = {
     "system/subprocesses.py": "starts every child of the daemon",
     "system/process.py": "forks into the background",
+    "system/forked.py": "forks a worker",
     "system/upgrade.py": "replaces the program of its own process",
 }
 MAY_START_IN = {"cli", "lab", "testing", "pytest_plugin"}  # no part of the daemon's process

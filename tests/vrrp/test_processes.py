@@ -5,9 +5,11 @@ KEEPALIVE_UPGRADES sets the number of upgrades in a row.
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -205,6 +207,36 @@ def test_a_hung_script_and_a_hung_or_killed_main_process(pair):
     wait(lambda: has_address(b) and b.call_lines()[-1] == "INSTANCE V MASTER 1")  # no other node is left
     b.daemon.send(signal.SIGCONT)
     wait(lambda: "(V) Changing effective priority from 1 to 100" in b.daemon.lines())
+
+
+def test_a_node_with_only_vrrp_sleeps_and_loads_the_rest_when_it_is_needed(pair):
+    def wakeups():
+        return [Path(f"/proc/{node.daemon.pid}/schedstat").read_text().split()[2] for node in (a, b)]
+
+    def sleep_through_two_ticks():
+        before = wakeups()
+        time.sleep(2)
+        return wakeups() == before
+
+    a, b = pair.a, pair.b
+    a.daemon.wrapper = b.daemon.wrapper = ("env", "PYTHONPROFILEIMPORTTIME=1")
+    start(pair, FAST)
+    wait(sleep_through_two_ticks)
+    for node in (a, b):
+        imported = node.daemon.log.read_text()
+        assert imported.count(" asyncio\n") == 1
+        assert not re.search(r"keepalive_py\.(announcer|cluster|client_address|diagnosis)|aiohttp", imported)
+        assert not [fd for fd in Path(f"/proc/{vrrp_pid(node)}/fd").iterdir() if ".pid" in str(fd.resolve())]
+    assert instances(b)[0]["statistics"]["advert_rcvd"] >= 10
+
+    a.configure(instance(FAST)(150) + SERVICE)
+    a.daemon._call_and_wait(a.daemon.reload, "Reload complete")
+    assert "keepalive_py.diagnosis" in a.daemon.log.read_text()
+    assert a.daemon.status()["services"]["total"] == 1
+
+    b.daemon.send(signal.SIGSTOP)
+    a.daemon.stop()
+    wait(lambda: has_address(b) and b.call_lines()[-1] == "INSTANCE V MASTER 100")
 
 
 def test_a_hung_vrrp_process_is_replaced_and_reported(pair):

@@ -83,7 +83,13 @@ class Running:
     def processes(self) -> list[int]:
         """Return the main process and its children of the same program, but not scripts."""
         path = os.readlink(f"/proc/{self.pid}/exe")
-        return [self.pid, *(pid for pid in children(self.pid) if is_running(pid, path))]
+        paths = [path]
+        if self.program is KEEPALIVE_PY:  # see packaging/keepalived.c
+            paths.append(os.path.realpath(sys.executable))
+        return [
+            self.pid,
+            *(pid for pid in children(self.pid) if any(is_running(pid, each) for each in paths)),
+        ]
 
     def stop(self) -> None:
         """Stop the main process first: it would start a missing child again."""
@@ -145,7 +151,8 @@ def is_part_of(program: Program, process: Path) -> bool:
         is_renamed = os.path.basename(words[0]) == KEEPALIVED and all(
             identity.catches_our_signal(pid) for pid in (int(process.name), parent_of(int(process.name)))
         )
-        return (is_renamed or words[2:4] == ["-m", VRRP_MODULE]) and process.stat().st_uid == os.geteuid()
+        is_vrrp = words[0] == identity.FORKED_VRRP or words[2:4] == ["-m", VRRP_MODULE]
+        return (is_renamed or is_vrrp) and process.stat().st_uid == os.geteuid()
     child = read_process(int(process.name))
     if child is None or child.name != program.name or child.main_pid == child.pid:
         return False

@@ -122,6 +122,8 @@ class Api(HttpApplication):
             header={name.lower(): value for name, value in request.headers.items()},
             transport=request.transport,
         )
+        if self.host is not None:  # the agent of a real server has none
+            await self.host.refresh()
         response = await self._handle(resource, call)
         if isinstance(response, Stream):
             return await self._write_stream(request, response)

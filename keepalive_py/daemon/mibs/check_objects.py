@@ -22,8 +22,8 @@ from keepalive_py.daemon.mibs.common import (
     numbered,
     truth,
 )
+from keepalive_py.daemon.status.context import NO_COUNTERS
 from keepalive_py.daemon.status.snapshot import (
-    NO_COUNTERS,
     SnapshotContext,
     effective_weight,
     server_counters,

@@ -22,7 +22,7 @@ from keepalive_py.daemon.mibs.global_objects import GLOBALS, ROUTER_ID, global_c
 from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_columns
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.requests import OverrideRequests
-from keepalive_py.daemon.status.snapshot import SnapshotContext
+from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event

@@ -25,7 +25,6 @@ from keepalive_py.daemon.reload.reload_checks import (
     removal_limit_exceeded,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.writer import TableWriter
@@ -305,6 +304,8 @@ class Reloader:
             write_config_copy(config)
         if self.options.dump_config:
             with log.guard("the dump of the configuration"):
+                from keepalive_py.daemon.status import dump
+
                 for line in dump.parent_data(config, {}).splitlines():
                     log.info(line)
         if not config.virtual_servers and not config.vrrp_instances:

@@ -14,13 +14,7 @@ from collections.abc import Awaitable, Callable
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.status import dump
-from keepalive_py.daemon.status.snapshot import (
-    SnapshotContext,
-    numbers,
-    snapshot,
-    statistics_text,
-    virtual_server,
-)
+from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.vrrp.component import VrrpComponent
@@ -65,6 +59,9 @@ class DumpFiles:
             await self._write(
                 self.paths.vrrp_statistics, lambda: vrrp_text(state.dump.status.instances.values())
             )
+        await self.context.components.refresh()
+        from keepalive_py.daemon.status.snapshot import numbers, statistics_text
+
         await self._write(
             self.paths.statistics,
             lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context))),
@@ -76,6 +73,9 @@ class DumpFiles:
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
         if state := await self._read_vrrp():
             await self._write(self.paths.vrrp_json, lambda: json.dumps(json_document(state), indent=2) + "\n")
+        await self.context.components.refresh()
+        from keepalive_py.daemon.status.snapshot import snapshot
+
         await self._write(
             self.paths.check_json,
             lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(self.context)), indent=2) + "\n",
@@ -103,6 +103,8 @@ class DumpFiles:
         return dump.parent_data(self.context.config, dump.process_status(self.context.started_at))
 
     def _check_data(self) -> str:
+        from keepalive_py.daemon.status.snapshot import virtual_server
+
         services = self.context.balancer.services
         rows = ((service, virtual_server(service, self.context)) for service in services)
         return dump.check_data(self.context.config, rows)

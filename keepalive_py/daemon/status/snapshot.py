@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from itertools import islice
-from types import MappingProxyType
 from typing import Any, Final
 
 from keepalive_py import __version__, dataclasses
@@ -21,13 +20,11 @@ from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.config.blocks.virtual_server import SorryServer
 from keepalive_py.config.model import Config, RealServer, VirtualServer
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.status import dump
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.daemon.status.context import SnapshotContext as SnapshotContext
 from keepalive_py.dataplane.drift import MAX_SHOWN
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
-from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError
+from keepalive_py.dataplane.interface import Counters, StepError
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.dataplane.writer import TableWriter
@@ -40,16 +37,13 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.plan.desired import Slot, place_in, slots
-from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing import Histogram, Statistics
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import log
 from keepalive_py.vrrp.component import VrrpComponent
 
 Json = dict[str, Any]
-AllCounters = Mapping[ServiceKey, ServiceCounters]
 
-NO_COUNTERS: Final[AllCounters] = MappingProxyType({})
 MAX_SLOTS: Final = 256  # IPVS services of one virtual server whose counters are added up
 OPEN_CONNECTIONS: Final = ("active_connections", "inactive_connections", "persistent_connections")
 COUNTER_NAMES: Final = (
@@ -57,30 +51,6 @@ COUNTER_NAMES: Final = (
     "connections", "packets_in", "packets_out", "bytes_in", "bytes_out",
     "connection_rate", "packet_rate_in", "packet_rate_out", "byte_rate_in", "byte_rate_out",
 )  # fmt: skip
-
-
-@dataclass(frozen=True, slots=True)
-class SnapshotContext:
-    """What a snapshot is made from. `started_at`: start of the daemon, in Unix time; `counters`: those of the
-    kernel, if they were read; `history` False leaves out former checks and changes."""
-
-    balancer: LoadBalancer
-    components: Components
-    started_at: float = 0.0
-    counters: AllCounters = field(default_factory=lambda: NO_COUNTERS)
-    history: bool = True
-
-    @property
-    def config(self) -> Config:
-        return self.balancer.running.config
-
-    @property
-    def now(self) -> float:
-        return self.balancer.engine.clock()
-
-    def unix_time(self, moment: float) -> float:
-        """Convert a time of the engine's clock."""
-        return round(self.balancer.event_log.clock() - (self.now - moment), 3)
 
 
 def snapshot(context: SnapshotContext) -> Json:

@@ -118,11 +118,14 @@ class AdvertExchange:
         has_sequence = settings.authentication is Authentication.AH or settings.hmac is not None
         return None if has_sequence else accepted  # no packet is equal to another one
 
-    def _on_repeated(self, advert: Accepted, now: float) -> None:
+    def _on_repeated(self, advert: Accepted, now: float) -> bool:
         """Handle an advert that was accepted before. Most are equal to the last one."""
         port = advert.port
-        if port.last_advert is not advert or not port.router.as_backup.on_repeated_advert(now):
-            self._on_accepted(advert, now)
+        if port.last_advert is advert and port.router.as_backup.on_repeated_advert(now):
+            port.postpone_timer()
+            return True
+        self._on_accepted(advert, now)
+        return False
 
     def _on_accepted(self, advert: Accepted, now: float) -> None:
         router = advert.port.router

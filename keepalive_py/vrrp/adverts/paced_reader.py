@@ -7,8 +7,10 @@ adverts that keep coming are therefore read together.
 from __future__ import annotations
 
 import asyncio
+import time
 
 from keepalive_py.vrrp.adverts.sockets import MAX_PACKETS, Receiver
+from keepalive_py.vrrp.event_loop import VrrpLoop
 
 
 class PacedReader:
@@ -21,6 +23,8 @@ class PacedReader:
         self._timer: asyncio.TimerHandle | None = None
         self._last_read = 0.0
         self._loop.add_reader(receiver.fileno(), self._on_readable)
+        self._shortcuts = self._loop.shortcuts if isinstance(self._loop, VrrpLoop) else {}
+        self._shortcuts[receiver.fileno()] = self._read_repeated
 
     @property
     def is_waiting(self) -> bool:
@@ -35,7 +39,20 @@ class PacedReader:
         self._last_read = now
         return self.receiver.read()
 
+    def _read_repeated(self) -> bool:
+        """Read one packet, and tell whether it only repeats the last one."""
+        if self.pace:
+            return False
+        receiver = self.receiver
+        receiver.is_unchanged, receiver.arrived_at = False, time.monotonic()
+        try:
+            receiver.read_one()
+        except OSError:  # as in `Receiver.read`
+            return False
+        return receiver.is_unchanged
+
     def close(self) -> None:
+        del self._shortcuts[self.receiver.fileno()]
         if self._timer is None:
             self._loop.remove_reader(self.receiver.fileno())
         else:

@@ -32,7 +32,7 @@ MAX_PACKETS: Final = 64  # of one wakeup: others wait, so that own adverts leave
 
 MAX_ACCEPTED: Final = 1024
 OnPacket = Callable[[int, Packet, float], object]  # with virtual router ID and time; see Receiver
-OnRepeated = Callable[[Any, float], None]
+OnRepeated = Callable[[Any, float], bool]  # returns whether only a deadline has moved
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +134,8 @@ class Receiver:
         self.on_repeated = on_repeated
         self.accepted: dict[bytes, object] = {}
         self.arrived_at = 0.0  # time of the event loop, for the packets that are being read
+        self.is_unchanged = False  # by the last packet
+        self.read_one = self._read_ipv4 if endpoint.family is Family.INET else self._read_ipv6
         self._socket = socket.socket(
             endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, endpoint.protocol
         )
@@ -176,10 +178,9 @@ class Receiver:
 
     def read(self) -> int:
         """Pass on the packets that have arrived, and return their number."""
-        read = self._read_ipv4 if self.endpoint.family is Family.INET else self._read_ipv6
         for count in range(MAX_PACKETS):
             try:
-                if not read():
+                if not self.read_one():
                     return count
             except OSError:  # EAGAIN; or the interface went down, which is reported elsewhere
                 return count
@@ -190,7 +191,7 @@ class Receiver:
         key = data[8:10] + data[12:]  # without identification and checksum
         known = self.accepted.get(key)
         if known is not None:
-            self.on_repeated(known, self.arrived_at)
+            self.is_unchanged = self.on_repeated(known, self.arrived_at)
             return True
         start = (data[0] & 0x0F) * 4 if data else 0
         offset = start + (24 if self.endpoint.protocol != PROTOCOL_VRRP else 0)  # behind the AH header
@@ -216,7 +217,7 @@ class Receiver:
         key = b"%d %s " % (hops, sender[0].encode()) + data
         known = self.accepted.get(key)
         if known is not None:
-            self.on_repeated(known, self.arrived_at)
+            self.is_unchanged = self.on_repeated(known, self.arrived_at)
             return True
         destination = self.endpoint.group or self.endpoint.source or IPv6Address(0)
         if len(data) > 1:

@@ -11,6 +11,7 @@ from typing import Any
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.vrrp.adverts.sockets import Endpoint, Sender
 from keepalive_py.vrrp.adverts.transport import AdvertWriter
+from keepalive_py.vrrp.event_loop import MovableTimer, VrrpLoop
 from keepalive_py.vrrp.protocol.checks import AdvertReader
 from keepalive_py.vrrp.protocol.router import Host, VirtualRouter
 from keepalive_py.vrrp.protocol.settings import RouterSettings
@@ -45,7 +46,7 @@ class Port:
         self.last_advert: object = None
         self._read_adverts = read_adverts
         self._reset_timers = reset_timers
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | MovableTimer | None = None
         self._loop = asyncio.get_running_loop()
 
     def configure(self, settings: RouterSettings, instance: VrrpInstance) -> None:
@@ -82,7 +83,17 @@ class Port:
         wake_at = self.router.wake_at
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = None if wake_at == math.inf else self._loop.call_at(wake_at, self._on_timer)
+        if wake_at == math.inf:
+            self._timer = None
+        elif self.router.state is RouterState.BACKUP and isinstance(self._loop, VrrpLoop):
+            self._timer = MovableTimer(self._loop, wake_at, self._on_timer)
+        else:
+            self._timer = self._loop.call_at(wake_at, self._on_timer)
+
+    def postpone_timer(self) -> None:
+        """Follow the deadline of a backup if that is cheap."""
+        if type(self._timer) is MovableTimer:
+            self._timer.move(self.router.deadline)
 
     def stop(self) -> None:
         self.router.stop()

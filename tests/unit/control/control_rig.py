@@ -45,6 +45,9 @@ class FakeHost:
     async def metrics(self) -> list[bytes]:
         return []
 
+    async def refresh(self):
+        pass
+
     def unready_reasons(self) -> list[str]:
         return self.lacking
 

@@ -1,0 +1,130 @@
+"""A worker that is a fork of the main process, and so shares the interpreter and its modules with it.
+
+The fork happens before the main process has threads or an event loop. The child waits until `take` gives it
+its descriptors, and ends if the main process does not need it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import gc
+import importlib
+import os
+import signal
+import socket
+import struct
+import sys
+import traceback
+from collections.abc import Sequence
+from typing import Final, NoReturn
+
+from keepalive_py.system import identity
+from keepalive_py.system.atomic_write import open_null
+from keepalive_py.system.subprocesses import tool_environment
+
+__all__ = ["Forked", "prepare", "take"]
+
+MAX_DESCRIPTORS: Final = 8
+NUMBERS: Final = struct.Struct(f"{MAX_DESCRIPTORS}i")  # that the descriptors have in the main process
+
+_waiting: dict[str, tuple[Forked, socket.socket]] = {}  # by module
+
+
+class Forked:
+    """A child, with the methods of `subprocess.Popen` that the owner of a worker uses."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self._status: int | None = None
+
+    def kill(self) -> None:
+        if self._status is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)
+
+    def wait(self) -> int:
+        try:
+            if self._status is None:
+                self._status = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        except ChildProcessError:  # another thread was faster
+            self._status = self._status or 0
+        return self._status
+
+
+def prepare(module: str, name: str) -> None:
+    """Fork the process that runs `main` of a module, in place of `python -m`. If that fails, `take` returns
+    None. `name` is its command line, unless the program was started as keepalived."""
+    with contextlib.suppress(OSError):
+        ours, theirs = socket.socketpair()
+        gc.freeze()  # a collection would write to every shared page
+        with theirs:
+            pid = os.fork()
+            if pid == 0:
+                _run(theirs, module, name)
+        _waiting[module] = Forked(pid), ours
+
+
+def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket] | None:
+    """Start the process that waits for this module, and return it with the socket to it. It gets
+    `descriptors` under the same numbers."""
+    if module not in _waiting:
+        return None
+    process, end = _waiting.pop(module)
+    numbers = [*descriptors, *[-1] * (MAX_DESCRIPTORS - len(descriptors))]
+    try:
+        socket.send_fds(end, [NUMBERS.pack(*numbers)], descriptors)
+    except OSError:
+        end.close()
+        process.kill()
+        process.wait()
+        return None
+    return process, end
+
+
+def _run(end: socket.socket, module: str, name: str) -> NoReturn:
+    """Become what `subprocesses.start_python` starts. Never return into the code of the main process."""
+    status = 1
+    try:
+        gc.disable()
+        os.setpgid(0, 0)
+        os.chdir("/")
+        environment, words = tool_environment(), identity.command_line()
+        os.environ.clear()
+        os.environ.update(environment)
+        if not words:
+            with contextlib.suppress(OSError):
+                identity.set_command_line([name])
+        null = open_null()
+        os.dup2(null, 0)
+        os.dup2(null, 1)
+        for number in map(int, os.listdir("/proc/self/fd")):  # such as the locks of the pid files
+            if number > 2 and number != end.fileno():
+                with contextlib.suppress(OSError):
+                    os.close(number)
+        main = importlib.import_module(module).main
+        channel = _receive_descriptors(end)
+        sys.argv = [name, *words, str(channel)]
+        gc.freeze()
+        gc.enable()
+        status = 0 if channel is None else main()
+    except BaseException:  # the boundary of the process
+        traceback.print_exc()
+    finally:
+        os._exit(status)
+
+
+def _receive_descriptors(end: socket.socket) -> int | None:
+    """Return the new number of `end`, or None if the main process has closed it."""
+    content, received, _, _ = socket.recv_fds(end, NUMBERS.size, MAX_DESCRIPTORS)
+    if not content:
+        return None
+    numbers = NUMBERS.unpack(content)
+    moved: list[int] = []
+    for descriptor in (end.detach(), *received):
+        moved.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(numbers) + 1))
+        os.close(descriptor)
+    for descriptor, number in zip(moved[1:], numbers, strict=False):
+        os.dup2(descriptor, number, inheritable=False)
+        os.close(descriptor)
+    return moved[0]
