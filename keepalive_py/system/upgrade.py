@@ -8,13 +8,15 @@ or is installed only in part, replaces nothing.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
+from pathlib import Path
 from typing import Final, NoReturn
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.system.identity import OUR_SIGNAL
+from keepalive_py.system.identity import KEEPALIVED, OUR_SIGNAL
 from keepalive_py.system.stored import Format, Unreadable
 from keepalive_py.system.subprocesses import run
 
@@ -47,7 +49,14 @@ def taken_over() -> bool:
 
 
 def command() -> list[str]:
-    """Return the command that started this process, with the full path of the interpreter."""
+    """Return the command that started this process, with the full path of the interpreter.
+
+    The program of packaging/keepalived.c has the interpreter inside. Its file may be the real keepalived now.
+    """
+    with contextlib.suppress(OSError):
+        program = Path(os.readlink("/proc/self/exe").removesuffix(" (deleted)"))
+        if program.name == KEEPALIVED and b"keepalive_py.__main__" in program.read_bytes():
+            return [str(program), *sys.argv[1:]]
     return [sys.executable, *sys.orig_argv[1:]]
 
 
