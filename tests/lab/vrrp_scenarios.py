@@ -123,8 +123,8 @@ def restart_without_preemption(pair: Pair, steps: Steps) -> None:
 
 
 def restart_with_crossing_adverts(pair: Pair, steps: Steps) -> None:
-    """Adverts of the old master are on their way while hundreds of instances preempt. Their number depends on
-    the load of the machine: 0 to 16 in runs of two keepaliveds."""
+    """Adverts of the old master are on their way while hundreds of instances preempt, or a fast one. Their
+    number depends on the load of the machine: 0 to 16 in runs of two keepaliveds."""
     pair.a.ignored_events.add("MASTER_RX_LOWER_PRI")
     restart(pair, steps)
 
@@ -208,7 +208,7 @@ SCENARIOS: dict[str, Scenario] = {
     "HMAC, IPv6": Scenario(instance(HMAC, "fe80::100/64\n2001:db8::100/64"), restart),
     "unicast": Scenario(instance("unicast_src_ip SELF\nunicast_peer {\n PEER\n}"), restart),
     "version 3": Scenario(instance("version 3\nadvert_int 0.5"), restart),
-    "0.1 s": Scenario(fast, restart),
+    "0.1 s": Scenario(fast, restart_with_crossing_adverts),
     "IPv6": Scenario(instance("advert_int 0.5", "fe80::100/64\n2001:db8::100/64"), restart),
     "VMAC": Scenario(instance("use_vmac"), restart),
     "nopreempt": Scenario(instance("state BACKUP\nnopreempt"), restart_without_preemption),
