@@ -117,8 +117,8 @@ class DaemonRuntime:
                 await self.reloader.start()
         except (KeepaliveError, OSError) as error:
             log.logger.error(f"IPVS: Can't initialize ipvs: {error}")
-            number = getattr(error, "errno", None) or 1
-            self.systemd.failed(number)
+            number = getattr(error, "errno", None)
+            self.systemd.failed(number or 1)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
         self.start_task(self.reloader.run(), "reload")
         self.start_task(self.upgrades.serve(self.reloader, self.wait_turn, self.components), "upgrade")
