@@ -1,4 +1,8 @@
-"""The answers to the master's requests: GET, GETNEXT, GETBULK, and the four steps of SET."""
+"""The answers to the master's requests: GET, GETNEXT, GETBULK, and the four steps of SET.
+
+All requests share one time slice, which is checked after each row that is read. So neither a large request
+nor many small ones keep the checks waiting for longer than that slice.
+"""
 
 from __future__ import annotations
 
@@ -46,9 +50,11 @@ class Requests:
         self.subtrees = sorted(subtrees, key=lambda subtree: subtree.root)
         self._changes: list[tuple[Setter, Any, int, int]] = []  # with the row, the new and the old value
         self._written = 0
+        self._time_slice = TimeSlice()
 
     async def answer(self, header: Header, data: bytes) -> bytes:
         """Return the response, or b"" if there is none."""
+        await self._time_slice.checkpoint()
         if header.pdu == Pdu.CLEANUP_SET:
             self._changes, self._written = [], 0
             return b""
@@ -90,6 +96,7 @@ class Requests:
         return agentx.response(header, found)
 
     async def _tree_of(self, oid: Oid) -> Tree:
+        await self._time_slice.checkpoint()
         for subtree in self.subtrees:
             if oid[: len(subtree.root)] == subtree.root:
                 return await subtree.tree()
@@ -99,20 +106,21 @@ class Requests:
         for subtree in self.subtrees:
             root = subtree.root
             is_in_range = search.start[: len(root)] <= root and (not search.end or root < search.end)
-            if is_in_range and (found := (await subtree.tree()).first(search)):
-                return found
+            for found in (await subtree.tree()).search(search) if is_in_range else ():
+                await self._time_slice.checkpoint()
+                if found:
+                    return found
         return Variable(search.start, Type.END_OF_VIEW)
 
     async def _bulk(self, ranges: list[Range], single: int, repetitions: int) -> list[Variable]:
         found = [await self._first(search) for search in ranges[:single]]
-        ranges, time_slice = ranges[single:], TimeSlice()
+        ranges = ranges[single:]
         for _ in range(repetitions):
             row = [await self._first(search) for search in ranges]
             found += row
             if len(found) >= MAX_BULK or all(each.type == Type.END_OF_VIEW for each in row):
                 break
             ranges = [Range(each.oid, False, search.end) for each, search in zip(row, ranges, strict=True)]
-            await time_slice.checkpoint()
         return found
 
     async def _test(self, wanted: Variable) -> Error:

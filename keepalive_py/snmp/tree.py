@@ -82,8 +82,9 @@ class Tree:
         found = None if row is None else variable(oid, column.type, column.read(row))
         return found or Variable(oid, Type.NO_SUCH_INSTANCE)
 
-    def first(self, search: Range) -> Variable | None:
-        """Return the first object in a range."""
+    def search(self, search: Range) -> Iterator[Variable | None]:
+        """Yield the first object in a range, if there is one. Before it, yield None for each row without a
+        value: there can be a million, and the caller must be able to pause."""
         start, includes_start, end = search
         for place in range(max(bisect_right(self._oids, start) - 1, 0), len(self._oids)):
             prefix, kind, read, rows, indexes, _ = self._columns[place]
@@ -96,5 +97,7 @@ class Tree:
                 content = read(rows[indexes[number]])
                 if content is not None:
                     oid = prefix + indexes[number]
-                    return None if end and oid >= end else variable(oid, kind, content)
-        return None
+                    if not end or oid < end:
+                        yield variable(oid, kind, content)
+                    return
+                yield None

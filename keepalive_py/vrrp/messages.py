@@ -144,6 +144,7 @@ class AdvertRefused:
     address: str
     reason: str
     is_master: bool
+    error: str = ""  # see RefusedAdvert
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +170,8 @@ class Dump:
 
     status: Status
     links: tuple[Mapping[str, Any], ...]
+    routes: frozenset[tuple[str | None, str]] = frozenset()  # see `set_routes`
+    errors: Mapping[str, int] = field(default_factory=dict)  # refused adverts by their kind
 
 
 @dataclass(frozen=True, slots=True)

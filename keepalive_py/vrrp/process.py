@@ -29,7 +29,7 @@ from keepalive_py.vrrp.process_settings import ProcessSettings
 from keepalive_py.vrrp.protocol.states import Reason, RouterState, Statistics
 from keepalive_py.vrrp.routers.saved import Saved, match_saved
 from keepalive_py.vrrp.routers.speaker import Speaker
-from keepalive_py.vrrp.routers.status import describe_instances, details, links
+from keepalive_py.vrrp.routers.status import describe_instances, details, links, set_routes
 from keepalive_py.vrrp.scheduling import schedule
 
 __all__ = ["main"]
@@ -79,7 +79,10 @@ class VrrpProcess:
         if request.for_dump:
             for name, port in speaker.ports.items():
                 instances[name] = {**instances[name], **details(port, speaker, self.interfaces)}
-            self.channel.send(messages.Dump(messages.Status(instances, groups), links(self.interfaces)))
+            host = links(self.interfaces), set_routes(self.interfaces)
+            self.channel.send(
+                messages.Dump(messages.Status(instances, groups), *host, dict(speaker.adverts.errors))
+            )
         else:
             self.channel.send(messages.Status(instances, groups))
         if request.clears_statistics:

@@ -58,7 +58,6 @@ def start(router: str, monitor: Any) -> Any:
         "BACKUP", "ha", 1, ["169.254.192.0/18"], advert_int=1, nopreempt=True
     )
     instance.track_interfaces.append("ha")
-    instance.set_authentication("PASS", "secret")
     instance.add_vip(GATEWAY, "qg", None)
     instance.add_vip(PORT, "qr", None)
     config = keepalived.KeepalivedConf()

@@ -2,19 +2,17 @@
 
 import contextlib
 import json
-import os
 import re
 import socket
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from lab.box import OURS
+from lab.workbench import Workbench
 
-from keepalive_py.lab.host import Host
 from keepalive_py.lab.waiting import eventually
 
-OURS = Path(sys.executable).with_name("keepalive-py")
 POLICY = Path(__file__).parents[2] / "packaging/files/usr/share/dbus-1/system.d/keepalive-py.conf"
 NAME, ROOT = "org.keepalived.Vrrp1", "/org/keepalived/Vrrp1"
 A, F = "Instance/eth0_1/51/IPv4", "Instance/eth0_1/52/IPv4"
@@ -30,22 +28,14 @@ FAULTY = "vrrp_instance F {;interface eth0.1;virtual_router_id 52;track_file {;b
 FAULTY += "virtual_ipaddress {;192.0.2.20;};}\n"
 
 
-class Node:
+class Node(Workbench):
     def __init__(self, home, stack):
-        self.home, self.stack = home, stack
-        self.host = stack.enter_context(contextlib.closing(Host("dbus")))
-        self.host.connect("eth0.1", self.host, "far0")
-        self.host.add_addresses("eth0.1", "192.0.2.1/24")
         self.address = f"unix:path={home}/bus"
-        self.environment = os.environ | {"DBUS_SYSTEM_BUS_ADDRESS": self.address, "TMPDIR": str(home)}
+        super().__init__(home, stack, "eth0.1", DBUS_SYSTEM_BUS_ADDRESS=self.address)
         (home / "bus.conf").write_text(BUS.replace("HOME", str(home)))
         self.write(CONFIG + FAULTY)
         self.start_bus()
-        files = ("-f", f"{home}/k.conf", "-p", f"{home}/main.pid", "-r", f"{home}/vrrp.pid")
-        self.daemon = self.spawn("log", OURS, "-nlGP", *files, "--control", f"{home}/ctl")
-
-    def write(self, config):
-        (self.home / "k.conf").write_text(config.replace(";", "\n").replace("HOME", str(self.home)))
+        self.daemon = self.spawn("log", OURS, "-nlGP", *self.files, "--control", f"{home}/ctl")
 
     def start_bus(self):
         words = ("--nofork", "--print-address", f"--config-file={self.home}/bus.conf")
@@ -53,16 +43,6 @@ class Node:
         eventually(lambda: "guid" in self.log("bus.log"), within=60, what=lambda: self.log("bus.log"))
         self.spawn("signals", "busctl", f"--address={self.address}", "--json=short", "monitor")
         eventually(lambda: "Monitoring" in self.log("signals"), within=60, what=lambda: self.log("signals"))
-
-    def spawn(self, name, *words):
-        with (self.home / name).open("w") as log:
-            child = self.host.call(subprocess.Popen, words, stdout=log, stderr=log, env=self.environment)
-        self.stack.callback(child.wait, 60)
-        self.stack.callback(child.terminate)
-        return child
-
-    def log(self, name="log"):
-        return (self.home / name).read_text()
 
     def ask(self, verb, path, member):
         words = [verb, NAME, f"{ROOT}/{path}", f"{NAME}.{path.partition('/')[0]}", member]
@@ -80,9 +60,7 @@ class Node:
         ]
 
     def problems(self):
-        words = [OURS.with_name("keepalive-ctl"), "--control", f"{self.home}/ctl", "status", "--json"]
-        status = json.loads(subprocess.run(words, capture_output=True, timeout=60, check=False).stdout)
-        return [each["kind"] for each in status["problems"] if "dbus" in each["kind"]]
+        return [each["kind"] for each in self.control("status")["problems"] if "dbus" in each["kind"]]
 
     def wait(self, holds):
         eventually(holds, within=60, what=self.log)

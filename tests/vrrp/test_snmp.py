@@ -1,22 +1,19 @@
 """SNMP through Debian's snmpd, beside the real keepalived."""
 
 import contextlib
-import json
-import os
 import re
-import shutil
 import signal
+import socket
 import subprocess
-import sys
-from pathlib import Path
+from ipaddress import ip_address
 
 import pytest
+from lab.box import OURS, THEIRS
+from lab.workbench import Workbench
 
-from keepalive_py.lab.host import Host
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.wire import vrrp
 
-OURS = Path(sys.executable).with_name("keepalive-py")
-THEIRS = Path(os.environ.get("KEEPALIVED") or shutil.which("keepalived") or "/usr/sbin/keepalived")
 CENTREON = "/usr/lib/nagios/plugins/centreon_plugins.pl"
 K, V2, V3 = ".1.3.6.1.4.1.9586.100.5", ".1.3.6.1.2.1.68", ".1.3.6.1.2.1.207"
 CONFIG = """
@@ -46,23 +43,19 @@ virtual_server group pair {;lb_algo rr;lb_kind DR;protocol UDP;real_server 192.0
 # Objects that differ on purpose or by the moment; docs/snmp.md has the reasons.
 NOT_COMPARED = re.compile(
     rf"{K}\.1\.(1|3\.[12])\.0"  # the version; the address of a mail server that is not configured
-    rf"|{V2}\.(1\.3\.1\.(7|13)|2\.[123])\..*"  # the master's address; a time; errors without an instance
-    rf"|{V3}\.1\.(1\.1\.1\.12|2\.[1234]|2\.5\.1\.(6|12|13))\..*"  # the same; discontinuity, refresh rate
+    rf"|{V2}\.1\.3\.1\.(7|13)\..*"  # the master's address; a time
+    rf"|{V3}\.1\.(1\.1\.1\.12|2\.4|2\.5\.1\.(12|13))\..*"  # a time, discontinuity, refresh rate
     rf"|{K}\.2\.(3\.1\.11|6\.1\.11)\.[234].*"  # it denies that these are tracked and advertised
     rf"|{V2}\..*\.54"  # its walk leaves this instance out
     rf"|{K}\.2\.13\.1\.3\.1"  # each has its own file
 )
 
 
-class Node:
+class Node(Workbench):
     def __init__(self, home, config, *command):
-        self.home, self.stack = home, contextlib.ExitStack()
-        self.host = self.stack.enter_context(contextlib.closing(Host(home.name)))
-        self.host.connect("eth0", self.host, "far0")
+        super().__init__(home, contextlib.ExitStack(), "eth0", MIBS="", SNMP_PERSISTENT_DIR=str(home))
         self.host.ip("link set eth0 address 02:00:00:00:00:01")
-        self.host.add_addresses("eth0", "192.0.2.1/24")
-        self.environment = os.environ | {"MIBS": "", "SNMP_PERSISTENT_DIR": str(home), "TMPDIR": str(home)}
-        (home / "k.conf").write_text(config.replace(";", "\n").replace("HOME", str(home)))
+        self.write(config)
         (home / "master.cfg").write_text(
             f"master agentx\nagentXSocket unix:{home}/agentx\nagentXTimeout 20\n"
             "agentaddress udp:127.0.0.1:161\n"
@@ -78,24 +71,13 @@ class Node:
         )
         eventually(lambda: "NET-SNMP" in self.log("traps"), within=60, what=lambda: self.log("traps"))
         self.start_snmpd()
-        files = ("-f", f"{home}/k.conf", "-p", f"{home}/main.pid", "-r", f"{home}/vrrp.pid")
-        self.daemon = self.spawn("log", *self.command, "-nlGx", *files)
+        self.daemon = self.spawn("log", *self.command, "-nlGx", *self.files)
 
     def start_snmpd(self):
         modules = "vacm_conf,snmpNotifyTable,snmpTargetAddrEntry,snmpTargetParamsEntry"
         words = ("-f", "-Lo", "-C", "-c", f"{self.home}/master.cfg", "-I", modules)
         self.snmpd = self.spawn("snmpd", "snmpd", *words)
         eventually(lambda: "NET-SNMP" in self.log("snmpd"), within=60, what=lambda: self.log("snmpd"))
-
-    def spawn(self, name, *words):
-        with (self.home / name).open("w") as log:
-            child = self.host.call(subprocess.Popen, words, stdout=log, stderr=log, env=self.environment)
-        self.stack.callback(child.wait, 60)
-        self.stack.callback(child.terminate)
-        return child
-
-    def log(self, name="log"):
-        return (self.home / name).read_text()
 
     def snmp(self, program, *words):
         words = (program, "-v2c", "-ctest", "-On", "-t20", "-r0", "127.0.0.1", *words)
@@ -112,16 +94,14 @@ class Node:
         return self.snmp("snmpget", oid).rpartition(": ")[2].strip()
 
     def wait(self, oid, value):
-        eventually(lambda: self.get(oid) == value, within=60, what=lambda: f"{self.get(oid)}\n{self.log()}")
+        eventually(
+            lambda: self.get(oid) == value, within=60, what=lambda: f"{oid} = {self.get(oid)}\n{self.log()}"
+        )
 
     def traps(self, pattern):
         """Return the traps from their name on."""
         lines = re.findall(r"= OID: (.*)", self.log("traps").replace(K, "K"))
         return {" ".join(line.split()) for line in lines if re.match(pattern, line)}
-
-    def control(self, *words):
-        command = [str(OURS.with_name("keepalive-ctl")), "--control", f"{self.home}/ctl", *words, "--json"]
-        return json.loads(subprocess.run(command, capture_output=True, timeout=60, check=False).stdout)
 
 
 @pytest.fixture(scope="module")
@@ -168,6 +148,32 @@ def test_the_traps_of_vrrp_are_those_of_keepalived(nodes):
         lambda: ours.traps(pattern) == theirs.traps(pattern),
         within=20,
         what=lambda: "\n".join(sorted(ours.traps(pattern) ^ theirs.traps(pattern))),
+    )
+
+
+def test_refused_adverts_are_counted_and_cause_traps(ours):
+    def send(version, router_id):
+        fields = {"priority": 1, "interval": 1, "addresses": (ip_address("192.0.2.10"),), "authentication": 1}
+        advert = vrrp.encode(vrrp.Advert(version=version, virtual_router_id=router_id, **fields))
+        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender:
+            header = vrrp.ipv4_header(ip_address("192.0.2.2"), vrrp.GROUP_IPV4, len(advert), 1, 255, 112)
+            header = header[:10] + vrrp.checksum(header).to_bytes(2) + header[12:]
+            sender.sendto(header + advert, ("far0", 0x0800, 0, 0, bytes.fromhex("01005e000012")))
+
+    # A is of version 3, whose checksum includes the addresses; B has no password; nobody has 99.
+    for words in ((2, 51), (3, 51), (3, 51), (2, 52), (2, 99)):
+        ours.host.call(send, *words)
+
+    for number, count in ((1, "2"), (2, "1"), (3, "2")):  # the last on eth0 and on the VMAC
+        ours.wait(f"{V2}.2.{number}.0", count)
+        ours.wait(f"{V3}.1.2.{number}.0", count)
+    assert "INTEGER: 3" in ours.walk(f"{V3}.1.2.5.1.6").values()
+    expected = {
+        *(f"{V3}.0.2 {V3}.1.2.5.1.6 = INTEGER: {reason}" for reason in (2, 3)),
+        f"{V2}.0.2 {V2}.1.5.0 = IpAddress: 192.0.2.2 {V2}.1.6.0 = INTEGER: 2",
+    }
+    eventually(
+        lambda: ours.traps(rf"({V2}|{V3})\.0\.2") == expected, within=60, what=lambda: ours.log("traps")
     )
 
 

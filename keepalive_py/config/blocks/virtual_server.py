@@ -245,6 +245,8 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
     group: str | None = None
     group_index: int = 0
     only_marks: bool = field(default=False, compare=False)
+    # Defaults for its servers and checks as they are written. Those have them already: this is for display.
+    defaults: tuple[tuple[str, float], ...] = field(default=(), compare=False, repr=False)
     family: Family = keyword(
         "ip_family",
         Choice(FAMILIES),

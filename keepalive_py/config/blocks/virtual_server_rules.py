@@ -53,6 +53,8 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         values.setdefault(name, default)
     values.setdefault("smtp_alert", context.service_defaults.get("smtp_alert", False))
     values.setdefault("family", _family_of_servers(servers))
+    shown = ("weight", "retry", "delay_before_retry", "warmup", "connect_timeout")
+    values["defaults"] = tuple((name, values[name]) for name in shown if name in values)
     values["real_servers"] = _build_servers(draft, servers, group, context, copies)
     _check_group_families(draft, group)
     _resolve_quorum(draft)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from ipaddress import IPv4Address
 from typing import Any, Final
@@ -34,7 +34,8 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Family
 from keepalive_py.plan.desired import Slot
 from keepalive_py.snmp.tree import Column, Columns, Content, Setter, table
-from keepalive_py.wire.agentx import UINT32, Type
+from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.wire.agentx import UINT32, Oid, Type
 
 SERVICE_ENTRY, SERVER_ENTRY = (*CHECK, 3, 1), (*CHECK, 4, 1)
 WEIGHT: Final = 7
@@ -67,6 +68,9 @@ class Service:
         if self.context.counters is NO_COUNTERS or (self.context.counters and not self.slots):
             return None
         return service_counters(self.slots, self.context) or {}
+
+    def default(self, name: str, otherwise: float = 0, scale: int = 1) -> int:
+        return int(round(dict(self.vs.defaults).get(name, otherwise) * scale, 3))
 
     def has_flag(self, flag: str, scheduler: str = "") -> int:
         flags = self.vs.scheduler_flags
@@ -120,7 +124,7 @@ def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
     return {
         first: (INTEGER, read(lambda tunnel: tunnel.type + 1)),
         first + 1: (GAUGE, read(lambda tunnel: tunnel.port or None)),
-        first + 2: (INTEGER, read(lambda tunnel: tunnel.checksum + 1)),
+        first + 2: (INTEGER, read(lambda tunnel: tunnel.checksum + 1 if tunnel.type else None)),
     }
 
 
@@ -154,7 +158,7 @@ SERVICES: Final[Columns[Service]] = {
     5: (INTEGER, lambda row: 2 if row.vs.family is Family.INET6 else 1),
     6: (STRING, lambda row: row.vs.endpoint.address if row.vs.endpoint else None),
     7: (GAUGE, lambda row: row.vs.endpoint.port if row.vs.endpoint else None),
-    8: (INTEGER, lambda row: PROTOCOLS.get(row.vs.protocol.name, NO_PROTOCOL)),
+    8: (INTEGER, lambda row: None if row.vs.only_marks else PROTOCOLS.get(row.vs.protocol.name, NO_PROTOCOL)),
     9: (INTEGER, lambda row: SCHEDULERS.get(row.vs.scheduler, OTHER_SCHEDULER)),
     10: (INTEGER, lambda row: METHODS[row.vs.forwarding.name]),
     11: (INTEGER, lambda row: truth(not row.state.suspended)),
@@ -177,14 +181,22 @@ SERVICES: Final[Columns[Service]] = {
     **_counters(28, 38),
     37: (INTEGER, lambda row: row.has_flag("ONE_PACKET")),
     51: (GAUGE, lambda row: (row.vs.persistence_netmask or 128) if row.vs.family is Family.INET6 else None),
+    52: (INTEGER, lambda _: truth(False)),  # `hashed` has no effect
     53: (INTEGER, lambda row: row.has_flag("SCHED1", "sh")),
     54: (INTEGER, lambda row: row.has_flag("SCHED2", "sh")),
     55: (INTEGER, lambda row: row.has_flag("SCHED3")),
     56: (INTEGER, lambda row: truth(not row.vs.inhibit_on_failure)),
+    57: (GAUGE, lambda row: row.default("retry")),
+    58: (GAUGE, lambda row: row.default("delay_before_retry")),
+    59: (GAUGE, lambda row: row.default("warmup")),
+    60: (INTEGER, lambda row: row.default("weight", 1)),
     61: (INTEGER, lambda row: truth(row.vs.smtp_alert)),
     62: (INTEGER, lambda row: row.has_flag("SCHED1", "mh")),
     63: (INTEGER, lambda row: row.has_flag("SCHED2", "mh")),
     64: (GAUGE, lambda row: round(row.vs.delay_loop * 1e6)),
+    65: (GAUGE, lambda row: row.default("delay_before_retry", 0, 10**6)),
+    66: (GAUGE, lambda row: row.default("warmup", 0, 10**6)),
+    67: (GAUGE, lambda row: row.default("connect_timeout", 5, 10**6)),
     **_tunnel(68, lambda row: row.vs),
     71: (STRING, lambda row: row.vs.snmp_name),
 }
@@ -257,20 +269,28 @@ def _members(group: VirtualServerGroup) -> list[GroupMember]:
     return sorted(group.members, key=lambda member: member.addresses is not None)
 
 
-def _servers(service: Service) -> list[Server]:
+def _servers(service: Service) -> Iterator[Server]:
     """The sorry server is the first."""
-    sorry = [Server(service, service.vs.sorry_server, None)] if service.vs.sorry_server else []
-    return [*sorry, *(Server(service, state.rs, state) for state in service.state.servers)]
+    if service.vs.sorry_server:
+        yield Server(service, service.vs.sorry_server, None)
+    yield from (Server(service, state.rs, state) for state in service.state.servers)
 
 
-def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Column]:
-    services = [Service(state, context) for state in context.balancer.services]
+async def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Column]:
+    """Make the rows in slices, between which the checks run."""
     groups, defs = context.config.groups, context.config.global_defs
+    services, servers, time_slice = dict[Oid, Service](), dict[Oid, Server](), TimeSlice()
+    for number, state in enumerate(context.balancer.services, 1):
+        services[number,] = service = Service(state, context)
+        await time_slice.checkpoint()
+        for place, server in enumerate(_servers(service), 1):
+            servers[number, place] = server
+            await time_slice.checkpoint()
     return [
         *table((*CHECK, 1, 1), numbered(groups), {2: (STRING, str)}),
         *table((*CHECK, 2, 1), nested(map(_members, groups.values())), MEMBERS),
-        *table(SERVICE_ENTRY, numbered(services), SERVICES),
-        *table(SERVER_ENTRY, nested(map(_servers, services)), SERVERS, {WEIGHT: set_weight}),
+        *table(SERVICE_ENTRY, services, SERVICES),
+        *table(SERVER_ENTRY, servers, SERVERS, {WEIGHT: set_weight}),
         *table((*CHECK, 6), {SCALAR: defs}, SYNC_DAEMON),
         *table((*CHECK, 7), {SCALAR: defs}, TIMEOUTS),
     ]

@@ -19,6 +19,7 @@ from keepalive_py.daemon.mibs import traps
 from keepalive_py.daemon.mibs.check_objects import Server, Service, check_columns
 from keepalive_py.daemon.mibs.common import CHECK, GLOBAL, SCALAR, VRRP
 from keepalive_py.daemon.mibs.global_objects import GLOBALS, ROUTER_ID, global_columns
+from keepalive_py.daemon.mibs.route_objects import route_columns
 from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_columns
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.requests import OverrideRequests
@@ -119,7 +120,7 @@ class SnmpComponent(Component):
         context = self._context
         with contextlib.suppress(KeepaliveError, OSError):  # then the counters are left out
             context = replace(context, counters=await context.balancer.writer.dataplane.counters())
-        return check_columns(context, Setter(lambda _: range(MAX_WEIGHT + 1), self._set_weight))
+        return await check_columns(context, Setter(lambda _: range(MAX_WEIGHT + 1), self._set_weight))
 
     async def _read_state(self) -> State:
         with contextlib.suppress(TimeoutError):
@@ -135,10 +136,11 @@ class SnmpComponent(Component):
             ),
             PREEMPT: Setter(lambda row: (1,) if row.router.is_owner else (1, 2), self._set_preempt),
         }
-        return vrrp_columns(await self._read_state(), setters)
+        state = await self._read_state()
+        return [*vrrp_columns(state, setters), *route_columns(state)]
 
-    async def _read_routers(self) -> list[rfc.Router]:
-        state, now = await self._read_state(), time.monotonic()
+    def _routers(self, state: State) -> list[rfc.Router]:
+        now = time.monotonic()
         for name, status in state.dump.status.instances.items():  # these were up before SNMP was
             if status["state"] in ("BACKUP", "MASTER"):
                 self._up_since.setdefault(name, now - status["age_seconds"])
@@ -147,10 +149,12 @@ class SnmpComponent(Component):
         )
 
     async def _read_v2(self) -> list[Column]:
-        return rfc.v2_columns(await self._read_routers(), self._config.global_defs.enable_traps)
+        state = await self._read_state()
+        return rfc.v2_columns(self._routers(state), state.dump.errors, self._config.global_defs.enable_traps)
 
     async def _read_v3(self) -> list[Column]:
-        return rfc.v3_columns(await self._read_routers())
+        state = await self._read_state()
+        return rfc.v3_columns(self._routers(state), state.dump.errors)
 
     # ------------------------------------------------------------ SET
 
@@ -204,6 +208,9 @@ class SnmpComponent(Component):
             self._expire(but=CHECK)
         if isinstance(message, messages.GroupChanged) and self._traps("vrrp"):
             self._send(traps.of_group(message.group, message.state))
+        if isinstance(message, messages.AdvertRefused) and self._traps("rfcv2", "rfcv3") and self._agent:
+            for trap in traps.of_refusal(message.error, message.address, self._parts):
+                self._agent.send_trap(*trap)
         if not isinstance(message, messages.StateChanged):
             return
         name = message.instance
@@ -223,7 +230,7 @@ class SnmpComponent(Component):
         while self._new_masters:
             names, self._new_masters = self._new_masters, set()
             try:
-                rows = await self._read_routers()
+                rows = self._routers(await self._read_state())
             except KeepaliveError as error:
                 log.warning(f"SNMP: no trap for a new master: {error}")
                 continue

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from ipaddress import ip_address
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from keepalive_py.daemon.mibs.common import GAUGE, INTEGER, SCALAR, STRING, truth
@@ -19,6 +20,8 @@ V2_ENTRY, V3_ENTRY, V3_STATISTICS_ENTRY = (*V2, 1, 3, 1), (*V3, 1, 1, 1, 1), (*V
 STATES: Final = {"INIT": 1, "FAULT": 1, "BACKUP": 2, "MASTER": 3}
 ACTIVE: Final = 1  # RowStatus
 NEVER_MASTER, BY_PRIORITY, NO_RESPONSE = 0, 1, 3
+PROTOCOL_ERRORS: Final = {"ip_ttl_err": 1, "version_err": 2, "checksum_err": 3}
+SHARED_ERRORS: Final = ("checksum_err", "version_err", "vrid_err")
 REFRESH_RATE: Final = 1000  # ms
 
 
@@ -96,6 +99,7 @@ V3_STATISTICS: Final[Columns[Router]] = {
     3: _count(Type.COUNTER64, "advert_rcvd"),
     4: _count(Type.COUNTER64, "advert_interval_err"),
     5: _count(Type.COUNTER64, "ip_ttl_err"),
+    6: (INTEGER, lambda row: PROTOCOL_ERRORS.get(row.instance.status["last_error"], 0)),
     7: _count(Type.COUNTER64, "pri_zero_rcvd"),
     8: _count(Type.COUNTER64, "pri_zero_sent"),
     9: _count(Type.COUNTER64, "invalid_type_rcvd"),
@@ -125,21 +129,29 @@ def _addresses(entry: Oid, rows: Mapping[Oid, Router]) -> list[Column]:
     return table(entry, found, {2: (INTEGER, int)})
 
 
-def v2_columns(every: list[Router], sends_traps: bool) -> list[Column]:
+def _errors(entry: Oid, kind: Type, errors: Mapping[str, int]) -> list[Column]:
+    counts = {name: errors.get(name, 0) for name in SHARED_ERRORS}
+    columns = {number: (kind, itemgetter(name)) for number, name in enumerate(SHARED_ERRORS, 1)}
+    return table(entry, {SCALAR: counts}, columns)
+
+
+def v2_columns(every: list[Router], errors: Mapping[str, int], sends_traps: bool) -> list[Column]:
     rows = {row.v2_index: row for row in every if row.instance.router.version == 2}
     counters = {number: _count(Type.COUNTER32, name) for number, name in enumerate(V2_COUNTERS, 1)}
     return [
         *table((*V2, 1), {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
         *table(V2_ENTRY, rows, V2_ROUTERS),
         *_addresses((*V2, 1, 4, 1), rows),
+        *_errors((*V2, 2), Type.COUNTER32, errors),
         *table((*V2, 2, 4, 1), rows, counters),
     ]
 
 
-def v3_columns(every: list[Router]) -> list[Column]:
+def v3_columns(every: list[Router], errors: Mapping[str, int]) -> list[Column]:
     rows = {row.v3_index: row for row in every}
     return [
         *table(V3_ENTRY, rows, V3_ROUTERS),
         *_addresses((*V3, 1, 1, 2, 1), rows),
+        *_errors((*V3, 1, 2), Type.COUNTER64, errors),
         *table(V3_STATISTICS_ENTRY, rows, V3_STATISTICS),
     ]

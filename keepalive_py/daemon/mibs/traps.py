@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from ipaddress import ip_address
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.daemon.mibs import rfc_objects as rfc
@@ -18,11 +19,12 @@ from keepalive_py.daemon.mibs.common import CHECK, INTEGER, STRING, VRRP, truth
 from keepalive_py.daemon.mibs.vrrp_objects import GROUP_ENTRY, INSTANCE_ENTRY, STATES, initial_state
 from keepalive_py.health import events
 from keepalive_py.snmp.tree import variables
-from keepalive_py.wire.agentx import Oid, Variable
+from keepalive_py.wire.agentx import Oid, Type, Variable
 
 Trap = tuple[Oid, list[Variable]]
 
 SERVER_EVENTS = (events.ServerUp, events.ServerDown, events.ServerWithdrawn)
+AUTHENTICATION_ERRORS = {"invalid_authtype": 1, "authtype_mismatch": 2, "auth_failure": 3}
 QUORUM_STATES = {events.QuorumGained: 1, events.QuorumLost: 2, events.ServiceWithdrawn: 3}
 
 
@@ -49,6 +51,14 @@ def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
         address = variables(rfc.V3_ENTRY, rfc.V3_ROUTERS, row, 3, index=row.v3_index)
         reason = variables(rfc.V3_STATISTICS_ENTRY, rfc.V3_STATISTICS, row, 2, index=row.v3_index)
         yield (*rfc.V3, 0, 1), [*address, *reason]
+
+
+def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap]:
+    if "rfcv2" in parts and error in AUTHENTICATION_ERRORS and ":" not in sender:
+        source = Variable((*rfc.V2, 1, 5, 0), Type.IP_ADDRESS, ip_address(sender).packed)
+        yield (*rfc.V2, 0, 2), [source, Variable((*rfc.V2, 1, 6, 0), INTEGER, AUTHENTICATION_ERRORS[error])]
+    if "rfcv3" in parts and error in rfc.PROTOCOL_ERRORS:
+        yield (*rfc.V3, 0, 2), [Variable((*rfc.V3_STATISTICS_ENTRY, 6), INTEGER, rfc.PROTOCOL_ERRORS[error])]
 
 
 def has_trap(event: events.Event) -> bool:

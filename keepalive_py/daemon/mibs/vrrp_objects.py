@@ -1,4 +1,4 @@
-"""The tables of VRRP in keepalived's MIB, but those of routes and rules. Pure."""
+"""The tables of VRRP in keepalived's MIB, but those of `route_objects`. Pure."""
 
 from __future__ import annotations
 

@@ -300,7 +300,7 @@ def slots_of(vs: VirtualServer, context: SnapshotContext) -> tuple[Slot, ...]:
     """Return its IPVS services; () if there are no counters, or too many services."""
     if not context.counters:
         return ()
-    vs_slots = tuple(slots(vs, context.config, context.balancer.desired.fwmarks))
+    vs_slots = tuple(islice(slots(vs, context.config, context.balancer.desired.fwmarks), MAX_SLOTS + 1))
     return vs_slots if len(vs_slots) <= MAX_SLOTS else ()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
@@ -45,6 +46,7 @@ class AdvertExchange:
 
     def __init__(self, interfaces: InterfaceState, notify: Callable[[object], None]) -> None:
         self.logs_unknown_routers = True
+        self.errors: Counter[str] = Counter()  # of all routers
         self._interfaces = interfaces
         self._notify = notify
         self._transport = Transport(self._on_packet, self._on_repeated, log.warn_ratelimited)
@@ -105,6 +107,8 @@ class AdvertExchange:
         """Handle a received packet. Return the advert if equal packets need no checks."""
         ports = self._by_endpoint.get(endpoint, {}).get(router_id)
         if ports is None:
+            # The socket of a VMAC also gets the adverts for the other routers of its interface.
+            self.errors["vrid_err"] += not any(router_id in each for each in self._by_endpoint.values())
             if self.logs_unknown_routers and self._logged.is_new((router_id, packet.source)):
                 log.info(f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}")
             return None
@@ -140,6 +144,8 @@ class AdvertExchange:
         try:
             advert = port.reader.read(packet, time.time())
         except RefusedAdvert as refused:
+            self.errors[refused.error] += 1
+            port.last_error = refused.error
             if refused.counter:
                 counters = router.statistics
                 setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
@@ -150,7 +156,9 @@ class AdvertExchange:
                 router.host.log(router, str(refused))
                 is_master = router.state is RouterState.MASTER
                 self._notify(
-                    messages.AdvertRefused(router.settings.name, str(packet.source), str(refused), is_master)
+                    messages.AdvertRefused(
+                        router.settings.name, str(packet.source), str(refused), is_master, refused.error
+                    )
                 )
             return None
         for remark in port.reader.remarks:

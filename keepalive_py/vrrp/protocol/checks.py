@@ -66,7 +66,8 @@ class AdvertReader:
         if advert.version != self.settings.version:
             raise RefusedAdvert(
                 f"wrong VRRP version from {packet.source}. Received {advert.version} "
-                f"and expect {self.settings.version}"
+                f"and expect {self.settings.version}",
+                error="version_err",
             )
         clock_error = self._check_trailer(packet, content, trailer, clock)
         if advert.version == 2:
@@ -163,7 +164,9 @@ class AdvertReader:
             if self._has_old_checksum(packet, content):
                 self.uses_old_checksum = True
                 return
-        raise RefusedAdvert(f"Invalid VRRPv{advert.version} checksum from {packet.source}")
+        raise RefusedAdvert(
+            f"Invalid VRRPv{advert.version} checksum from {packet.source}", error="checksum_err"
+        )
 
     def _has_old_checksum(self, packet: Packet, content: bytes) -> bool:
         """Recognize keepalived up to 1.3.6, which sums the multicast group for unicast packets."""

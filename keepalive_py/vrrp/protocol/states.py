@@ -62,8 +62,10 @@ class Statistics:
 
 
 class RefusedAdvert(Exception):
-    """An advert does not count. `counter` is the field of `Statistics` that it increases, if any."""
+    """An advert does not count. `counter` is the field of `Statistics` that it increases, if any.
+    `error` names the kind also for those that the MIBs count for all routers together."""
 
-    def __init__(self, text: str, counter: str = "") -> None:
+    def __init__(self, text: str, counter: str = "", error: str = "") -> None:
         super().__init__(text)
         self.counter = counter
+        self.error = error or counter

@@ -42,6 +42,7 @@ class Port:
         self.changed_at = time.time()
         self.reason = ""
         self.refused: dict[str, Any] = {}
+        self.last_error = ""  # the kind of that refusal
         self.socket_problem = ""
         self.last_advert: object = None
         self._read_adverts = read_adverts

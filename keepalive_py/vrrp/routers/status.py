@@ -8,12 +8,13 @@ from ipaddress import ip_address
 from typing import Any
 
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
+from keepalive_py.vrrp.interface.wanted import STATIC
 from keepalive_py.vrrp.protocol.router import VirtualRouter
 from keepalive_py.vrrp.protocol.states import RouterState, Statistics
 from keepalive_py.vrrp.routers.port import Port
 from keepalive_py.vrrp.routers.speaker import Speaker
 
-__all__ = ["describe_instances", "details", "links"]
+__all__ = ["describe_instances", "details", "links", "set_routes"]
 
 
 def describe_instances(speaker: Speaker, now: float) -> dict[str, Mapping[str, Any]]:
@@ -62,6 +63,7 @@ def details(port: Port, speaker: Speaker, interfaces: HostInterfaces) -> Mapping
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
     return {
         "total_priority": effect.total,
+        "last_error": port.last_error,
         "awaited": len(effect.awaited),
         "own_interface": plan.interface_of(instance),
         "address_interfaces": [plan.interface_of(instance, address) for address in addresses],
@@ -79,4 +81,15 @@ def links(interfaces: HostInterfaces) -> tuple[Mapping[str, Any], ...]:
             "addresses": [str(ip_address(place[1])) for place in table.on_interface(name)],
         }
         for name, link in table.links.items()
+    )
+
+
+def set_routes(interfaces: HostInterfaces) -> frozenset[tuple[str | None, str]]:
+    """Return the routes and rules that the kernel has taken: the instance, None if static, and the text."""
+    writer = interfaces.writer
+    return frozenset(
+        (None if owner == STATIC else owner, item.text)
+        for owner, holding in writer.layout.holdings.items()
+        for route, item in holding.routes.items()
+        if route in writer.routes.possible and route not in writer.routes.failed
     )

@@ -29,7 +29,7 @@ def test_the_search_finds_what_a_sorted_list_has(rows, start, includes_start, en
     later = (each for each in every if each.oid > start or (includes_start and each.oid == start))
     expected = next((each for each in later if not end or each.oid < end), None)
 
-    assert tree.first(Range(start, includes_start, end)) == expected
+    assert next(filter(None, tree.search(Range(start, includes_start, end))), None) == expected
     assert [tree.get(each.oid) for each in every] == every
 
 
@@ -50,6 +50,32 @@ async def test_a_bulk_request_ends_with_the_view():
 
     assert [each.oid for each in found] == [(1, 1, 1), (1, 1, 1), (1, 1, 2), (1, 3, 2), (1, 3, 2)]
     assert found[-1].type == Type.END_OF_VIEW
+
+
+@pytest.mark.parametrize(
+    ("pdu", "data"),
+    [
+        (Pdu.GET_NEXT, agentx.encode_oid((1, 3)) + agentx.encode_oid(())),  # over empty rows
+        (Pdu.GET, (agentx.encode_oid((1, 3, 1)) + agentx.encode_oid(())) * 50),
+        (Pdu.GET_BULK, struct.pack("!HH", 0, 50) + agentx.encode_oid((1,)) + agentx.encode_oid(())),
+    ],
+)
+async def test_other_tasks_can_run_after_each_row(monkeypatch, pdu, data):
+    monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
+    turns, read_in = [], []
+
+    def read(row):
+        read_in.append(len(turns))
+        asyncio.get_running_loop().call_soon(turns.append, None)
+        return row
+
+    async def columns():
+        rows = {(number,): number for number in range(50)}
+        return table((1,), rows, {1: (Type.INTEGER, read), 3: (Type.INTEGER, lambda _: read(None))})
+
+    await ask(columns, pdu, data)
+
+    assert read_in == list(range(50))
 
 
 async def test_an_unknown_state_is_an_error_and_not_an_empty_table():

@@ -1,0 +1,189 @@
+"""The tables of routes, next hops and rules in keepalived's MIB. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from keepalive_py.config.blocks.vrrp.routes import LOCKABLE, TIMES
+from keepalive_py.daemon.mibs.common import GAUGE, INTEGER, STRING, VRRP, address_type, truth
+from keepalive_py.daemon.mibs.vrrp_objects import SCOPES, links_of
+from keepalive_py.net import Family
+from keepalive_py.snmp.tree import Column, Columns, Content, table
+from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.instance import instances
+from keepalive_py.wire.agentx import UINT32, Oid
+
+TABLES: Final = {"default": 253, "main": 254, "local": 255}
+SCOPE_NUMBERS: Final = {"global": 0, "universe": 0, "site": 200, "link": 253, "host": 254}
+ROUTE_TYPES: Final = {
+    "unicast": 1, "blackhole": 3, "anycast": 4, "multicast": 5, "broadcast": 6, "unreachable": 7,
+    "prohibit": 8, "throw": 9,
+}  # fmt: skip
+SEVERAL_HOPS: Final = 2
+ACTIONS: Final = {"to_tbl": 1, "goto": 2, "nop": 3, "blackhole": 6, "unreachable": 7, "prohibit": 8}
+# The column of each metric. The next one says whether it is locked, for those of LOCKS.
+METRICS: Final = {
+    "mtu": 22, "hoplimit": 24, "advmss": 25, "rtt": 27, "rttvar": 29, "reordering": 31, "window": 33,
+    "cwnd": 34, "ssthresh": 36, "rto_min": 38, "initcwnd": 40, "initrwnd": 41,
+}  # fmt: skip
+LOCKS: Final = ("mtu", "advmss", "rtt", "rttvar", "reordering", "cwnd", "ssthresh", "rto_min")
+
+
+class Row(NamedTuple):
+    """A route, next hop or rule. `values` are its attributes and metrics, `link` is {} without one."""
+
+    item: Any
+    values: Mapping[str, Any]
+    link: Mapping[str, Any]
+    is_set: bool = False
+
+
+def _value(name: str, default: int | None = None) -> Callable[[Row], Content]:
+    return lambda row: row.values.get(name, default)
+
+
+def _part(name: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
+    return lambda row: read(row.values[name]) if name in row.values else None
+
+
+def _prefix(field: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
+    return lambda row: None if getattr(row.item, field) is None else read(getattr(row.item, field))
+
+
+def _table(name: int | str) -> int | None:
+    """Other names are resolved only by the process that sets the route."""
+    return name if isinstance(name, int) else TABLES.get(name)
+
+
+def _scope(row: Row) -> int:
+    scope = row.values.get("scope", 0)
+    return SCOPES.get(SCOPE_NUMBERS.get(scope, scope), 0)
+
+
+def _metric(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content]]]]:
+    yield METRICS[name], (GAUGE, _part(name, lambda value: value // TIMES.get(name, 1)))
+    if name in LOCKS:
+        bit = 1 << LOCKABLE[name]
+        yield (
+            METRICS[name] + 1,
+            (INTEGER, lambda row: truth(row.values.get("lock", 0) & bit) if name in row.values else None),
+        )
+
+
+def _realms(first: int) -> Columns[Row]:
+    return {
+        first: (GAUGE, _part("flow", lambda flow: flow & 0xFFFF)),
+        first + 1: (GAUGE, _part("flow", lambda flow: flow >> 16 or None)),
+    }
+
+
+def _selector(first: int, field: str) -> Columns[Row]:
+    return {
+        first: (INTEGER, _prefix(field, lambda prefix: address_type(prefix.ip))),
+        first + 1: (STRING, _prefix(field, lambda prefix: prefix.ip)),
+        first + 2: (GAUGE, _prefix(field, lambda prefix: prefix.network.prefixlen)),
+    }
+
+
+def _range(first: int, name: str) -> Columns[Row]:
+    return {
+        first: (GAUGE, _part(name, lambda ends: ends[0])),
+        first + 1: (GAUGE, _part(name, lambda ends: ends[1])),
+    }
+
+
+def _destination(row: Row) -> Content:
+    prefix = row.item.destination
+    return bytes(4 if row.item.family is Family.INET else 16) if prefix is None else prefix.ip
+
+
+ROUTES: Final[Columns[Row]] = {
+    2: (INTEGER, lambda row: truth(row.item.family is Family.INET)),
+    3: (STRING, _destination),
+    4: (GAUGE, lambda row: 0 if row.item.destination is None else row.item.destination.network.prefixlen),
+    5: (STRING, _value("gateway")),
+    7: (STRING, _value("prefsrc")),
+    8: (GAUGE, _value("priority", 0)),
+    9: (INTEGER, _scope),
+    10: (
+        INTEGER,
+        lambda row: (
+            SEVERAL_HOPS if row.item.next_hops else ROUTE_TYPES.get(row.values.get("type", "unicast"))
+        ),
+    ),
+    11: (INTEGER, lambda row: row.link.get("ifindex")),
+    12: (STRING, lambda row: row.item.interface),
+    13: (GAUGE, lambda row: _table(row.values.get("table", "main"))),
+    14: (INTEGER, lambda row: truth(row.is_set)),
+    15: (STRING, _part("src", lambda prefix: prefix.ip)),
+    16: (GAUGE, _part("src", lambda prefix: prefix.network.prefixlen)),
+    17: (GAUGE, _value("tos")),
+    18: (INTEGER, _part("proto", lambda number: number + 1 if isinstance(number, int) else None)),
+    19: (INTEGER, lambda row: truth(row.values.get("features"))),
+    20: (INTEGER, lambda row: truth(row.values.get("quickack"))),
+    21: (INTEGER, _value("expires")),
+    **{number: column for name in METRICS for number, column in _metric(name)},
+    42: (STRING, _value("cc_algo")),
+    **_realms(44),
+}
+HOPS: Final[Columns[Row]] = {
+    2: (INTEGER, lambda row: address_type(row.item.gateway)),
+    3: (STRING, lambda row: row.item.gateway),
+    4: (INTEGER, lambda row: row.link.get("ifindex")),
+    5: (STRING, lambda row: row.item.interface),
+    6: (GAUGE, lambda row: row.item.weight),
+    7: (INTEGER, lambda row: truth(row.item.is_on_link)),
+    **_realms(8),
+}
+RULES: Final[Columns[Row]] = {
+    6: (GAUGE, _part("table", _table)),
+    7: (INTEGER, lambda row: truth(row.is_set)),
+    8: (INTEGER, lambda row: truth(row.item.is_inverted)),
+    **_selector(9, "destination"),
+    **_selector(12, "source"),
+    15: (GAUGE, _value("tos", 0)),
+    16: (GAUGE, _value("fwmark")),
+    17: (GAUGE, _value("fwmask")),
+    **_realms(18),
+    20: (STRING, _value("iifname")),
+    21: (STRING, _value("oifname")),
+    22: (GAUGE, _value("goto")),
+    23: (INTEGER, lambda row: ACTIONS[row.values["action"]]),
+    24: (GAUGE, _part("table", _table)),
+    25: (GAUGE, _value("priority")),
+    26: (GAUGE, _value("suppress_prefixlen")),
+    28: (GAUGE, _part("tun_id", lambda number: number >> 32)),
+    29: (GAUGE, _part("tun_id", lambda number: number & UINT32)),
+    **_range(30, "uid_range"),
+    32: (INTEGER, _part("l3mdev", truth)),
+    34: (GAUGE, _value("ip_proto")),
+    **_range(35, "sport_range"),
+    **_range(37, "dport_range"),
+}
+
+
+def route_columns(state: State) -> list[Column]:
+    """Static routes and rules have the instance number 0."""
+    config, links, present = state.config, links_of(state), state.dump.routes
+    owners = [(None, config.static_routes, config.static_rules)] + [
+        (each.router.name, each.block.virtual_routes, each.block.virtual_rules) for each in instances(state)
+    ]
+    routes: dict[Oid, Row] = {}
+    hops: dict[Oid, Row] = {}
+    rules: dict[Oid, Row] = {}
+    for owner, (name, its_routes, its_rules) in enumerate(owners):
+        for number, route in enumerate(its_routes, 1):
+            values = dict((*route.attributes, *route.metrics))
+            link = links.get(route.interface or "", {})
+            routes[owner, number] = Row(route, values, link, (name, route.text) in present)
+            for place, hop in enumerate(route.next_hops, 1):
+                values = {"flow": hop.realms} if hop.realms else {}
+                hops[owner, number, place] = Row(hop, values, links.get(hop.interface or "", {}))
+        for number, rule in enumerate(its_rules, 1):
+            rules[owner, number] = Row(rule, dict(rule.attributes), {}, (name, rule.text) in present)
+    return [
+        *table((*VRRP, 7, 1), routes, ROUTES),
+        *table((*VRRP, 8, 1), rules, RULES),
+        *table((*VRRP, 11, 1), hops, HOPS),
+    ]
