@@ -25,12 +25,19 @@ from keepalive_py.config.model import (
     VirtualServerGroup,
 )
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.daemon.status.dump_globals import shared_settings
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Family
 
 Lines = Iterator[str]
 Json = Mapping[str, Any]
+
+DEFAULT_LINES: Final = {
+    "retry": "   Retry count = {}",
+    "delay_before_retry": "   Retry delay = {:f}",
+    "warmup": "   Warmup = {:f}",
+}
 
 
 def parent_data(config: Config, process: Mapping[str, object]) -> str:
@@ -74,6 +81,7 @@ def global_definitions(settings: GlobalDefs) -> Lines:
     yield f" LVS flush = {'true' if settings.lvs_flush else 'false'}"
     yield f" LVS flush on stop = {settings.lvs_flush_on_stop.value}"
     yield f" Script security {'enabled' if settings.enable_script_security else 'disabled'}"
+    yield from (f" {line}" for line in shared_settings(settings))
     for field in dataclasses.fields(settings):
         value = getattr(settings, field.name)
         if value != field.default and field.name not in NAMED_AS_KEEPALIVED:
@@ -147,10 +155,15 @@ def virtual_server(service: ServiceState, row: Json) -> Lines:
     vs = service.vs
     yield f" {title(vs)}"
     yield f"   Address family = {'inet6' if vs.family is Family.INET6 else 'inet'}"
+    defaults = dict(vs.defaults)
+    yield f"   connection timeout = {defaults.get('connect_timeout', 5):f}"
     yield f"   delay_loop = {vs.delay_loop:f}"
     yield f"   lvs_sched = {vs.scheduler}"
     for number, flag in enumerate((SchedulerFlag.SCHED1, SchedulerFlag.SCHED2, SchedulerFlag.SCHED3), 1):
         yield f"   flag-{number} = {enabled(flag in vs.scheduler_flags)}"
+    if vs.scheduler in ("sh", "mh"):
+        yield f"   {vs.scheduler}-port = {enabled(SchedulerFlag.SCHED2 in vs.scheduler_flags)}"
+        yield f"   {vs.scheduler}-fallback = {enabled(SchedulerFlag.SCHED1 in vs.scheduler_flags)}"
     yield f"   One packet scheduling = {enabled(SchedulerFlag.ONE_PACKET in vs.scheduler_flags)}"
     if vs.persistence_timeout:
         yield f"   persistence timeout = {vs.persistence_timeout}"
@@ -161,6 +174,9 @@ def virtual_server(service: ServiceState, row: Json) -> Lines:
     yield f"   protocol = {vs.protocol.name}"
     yield f"   alpha is {on(vs.alpha)}"
     yield f"   omega is {on(vs.omega)}"
+    for name, line in DEFAULT_LINES.items():
+        if name in defaults:
+            yield line.format(defaults[name])
     yield f"   Inhibit on failure is {on(vs.inhibit_on_failure)}"
     yield f"   quorum = {vs.quorum}, hysteresis = {vs.hysteresis}"
     yield from scripts("   Quorum up notify script", vs.quorum_up)

@@ -32,6 +32,8 @@ LINK_FLAGS: Final = {0x1: "UP", 0x40: "RUNNING"}  # linux/if.h
 
 def data_lines(state: State) -> Lines:
     every = list(instances(state))
+    yield from _section("Static Routes", (f"     {route_text(each)}" for each in state.config.static_routes))
+    yield from _section("Static Rules", (f"     {each.text}" for each in state.config.static_rules))
     yield from _section("VRRP Topology", (line for each in every for line in _instance(each, state)))
     yield from _section("VRRP Sync groups", _groups(state, every))
     yield from _section("VRRP Scripts", _scripts(state, every))
