@@ -194,6 +194,16 @@ def test_the_version_begins_as_that_of_keepalived(daemons):
     assert subprocess.run([OURS, "-v"], capture_output=True, text=True).stderr.startswith("Keepalive_py v")
 
 
+def test_a_tracked_interface_with_an_excluded_address_has_its_weight(tmp_path, monkeypatch):
+    text = "vrrp_instance A {;interface eth0;virtual_router_id 51;virtual_ipaddress {;192.0.2.10;};"
+    text += "virtual_ipaddress_excluded {;198.51.100.12/24 dev far0;};track_interface {;far0 weight 7;};};"
+    monkeypatch.setitem(globals(), "CONFIG", text.replace(";", "\n"))
+    with contextlib.closing(Daemon(tmp_path / "ours", OURS, "--control", "none")) as daemon:
+        eventually(lambda: "Entering BACKUP" in daemon.log(), within=60, what=daemon.log)
+
+        assert "Effective priority = 107" in daemon.dump(signal.SIGUSR1, "keepalived.data")
+
+
 def test_a_second_router_on_the_host_starts_with_a_control_socket_of_its_own(tmp_path):
     with contextlib.ExitStack() as stack:
         instance = f"test{os.getpid()}"  # names the usual socket

@@ -25,7 +25,7 @@ def test_the_tables_are_those_of_the_program() -> None:
     page = PAGE.read_text(encoding="utf-8")
 
     assert page == fill(page, language(REGISTRY))
-    assert "| `random_seed` of `global_defs`, `debug` of `vrrp_instance` | keepalived does not use it" in page
+    assert "| `random_seed`, `debug` | keepalived does not use it" in page
 
 
 def number_of(name: str) -> int:
@@ -37,13 +37,11 @@ def number_of(name: str) -> int:
 def test_the_signals_are_those_that_are_taken() -> None:
     taken = DaemonRuntime.signal_handlers(MagicMock())
 
-    assert {number_of(name): number for name, number, _, _ in SIGNALS} == {
-        each: each for each in sorted(taken)
-    }
+    assert {number_of(name): number for name, number, _ in SIGNALS} == {each: each for each in sorted(taken)}
 
 
 def test_the_metrics_that_replace_snmp_exist() -> None:
-    named = re.findall(r"`keepalive_(\w+)`", PAGE.read_text(encoding="utf-8"))
+    named = re.findall(r"`keepalive_(\w+)`", PAGE.with_name("snmp.md").read_text(encoding="utf-8"))
 
     assert len(named) >= 4
     assert set(named) <= FAMILIES.keys()
