@@ -13,6 +13,7 @@
 | `network`, `cluster` | the client, two switches with ECMP, nodes and real servers |
 | `scenarios` | failures of the cluster, and what the client loses |
 | `long_connections`, `survival` | connections that last, and the failures that they have to survive |
+| `acceptance`, `acceptance_node`, `acceptance_network` | the acceptance test of one node, for any dataplane |
 | `command_server` | a lab that stays up, controlled over a socket |
 
 `keepalive-ctl lab` is the command for it. The tests in tests/kernel run the same scenarios, and other

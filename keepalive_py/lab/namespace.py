@@ -21,17 +21,20 @@ LIMIT = 60.0  # seconds that a command or a coroutine in the lab may take
 class Namespace:
     """A new network namespace with loopback up. `close`, or the end of the process, removes it.
 
-    `call` runs a function and `run` a coroutine in the thread of the namespace.
+    `call` runs a function and `run` a coroutine in the thread of the namespace. Without `is_new` it stands
+    for the caller's own namespace.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, is_new: bool = True) -> None:
         self.name = name
+        self.is_new = is_new
         self.loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run_loop, name=f"netns-{name}", daemon=True)
         self._thread.start()
-        self.call(namespaces.enter_new)
+        if is_new:
+            self.call(namespaces.enter_new)
+            self.call(namespaces.set_loopback_up)
         self.path = Path(f"/proc/self/task/{self._thread.native_id}/ns/net")
-        self.call(namespaces.set_loopback_up)
 
     def _run_loop(self) -> None:
         asyncio.set_event_loop(self.loop)

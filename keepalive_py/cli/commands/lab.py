@@ -1,15 +1,22 @@
-"""`keepalive-ctl lab`: a test cluster in network namespaces of this machine, and its failure scenarios."""
+"""`keepalive-ctl lab`: a test cluster in network namespaces of this machine, its failure scenarios, and
+the acceptance test of a dataplane."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import time
 
-from keepalive_py.cli.commands import Command, no_arguments
+from keepalive_py.cli.commands import Command, examples, no_arguments
+from keepalive_py.cli.commands.table import agent_address
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.dataplane import AUTO, DPVS, IPVS, NFTABLES
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab import command_server
 from keepalive_py.lab.requirements import lacking
 from keepalive_py.lab.routing import PROCESSES
+
+MAX_SERVICES = 10_000
 
 UP = """\
 client                                       lab-client
@@ -72,8 +79,86 @@ def down(_: argparse.Namespace) -> int:
     return 0
 
 
+def accept_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--dataplane",
+        choices=(AUTO, IPVS, NFTABLES, DPVS),
+        default=AUTO,
+        help="test this dataplane (default: ipvs if the kernel has it, else nftables)",
+    )
+    parser.add_argument(
+        "--services", type=int, default=300, metavar="N", help="load N services in one step (default 300)"
+    )
+    parser.add_argument(
+        "--keepalived", default="", metavar="PROGRAM", help="also take over from this keepalived"
+    )
+    parser.add_argument(
+        "--module",
+        nargs="+",
+        action="append",
+        default=[],
+        metavar=("FILE", "NAME=VALUE"),
+        help="also load this toa or ttm module, and test the client's address; may be repeated",
+    )
+    dpvs = parser.add_argument_group("with --dataplane dpvs")
+    dpvs.add_argument("--agent", type=agent_address, metavar="URL", help="use the dpvs-agent at URL")
+    dpvs.add_argument("--device", default="dpdk0", help="use this device of DPVS (default dpdk0)")
+    dpvs.add_argument(
+        "--interface",
+        default="",
+        metavar="NAME",
+        help="put client and servers on this interface of Linux, which is on the same link as the device",
+    )
+    dpvs.add_argument("--stop-dpvs", default="", metavar="COMMAND", help="also stop DPVS, by this command")
+    dpvs.add_argument("--start-dpvs", default="", metavar="COMMAND", help="start it again by this command")
+    examples(
+        parser,
+        "keepalive-ctl lab accept",
+        "keepalive-ctl lab accept --keepalived /usr/sbin/keepalived --module ./bce_ttm.ko tcpopt_ttm=200",
+        "keepalive-ctl lab accept --dataplane dpvs --agent http://127.0.0.1:53225 --interface eth1",
+    )
+
+
+def check_accept_arguments(args: argparse.Namespace) -> None:
+    """Raises KeepaliveError."""
+    from keepalive_py.cli.takeover.programs import unit_of
+
+    if args.dataplane == DPVS and not (args.agent and args.interface):
+        raise KeepaliveError("--dataplane dpvs needs --agent and --interface")
+    if args.dataplane != DPVS and (args.agent or args.interface or args.stop_dpvs or args.start_dpvs):
+        raise KeepaliveError("--agent, --interface, --stop-dpvs and --start-dpvs need --dataplane dpvs")
+    if bool(args.stop_dpvs) != bool(args.start_dpvs):
+        raise KeepaliveError("give both --stop-dpvs and --start-dpvs")
+    if not 1 <= args.services <= MAX_SERVICES:
+        raise KeepaliveError(f"--services takes 1 to {MAX_SERVICES}")
+    if args.keepalived and (unit := unit_of(os.getpid())):
+        raise KeepaliveError(f"a takeover would disable {unit}: run --keepalived from a login shell")
+
+
+def accept(args: argparse.Namespace) -> int:
+    from keepalive_py.lab import acceptance
+
+    check_accept_arguments(args)
+    subject = acceptance.Subject(
+        dataplane=args.dataplane,
+        agent=DpvsAgent(agent=args.agent, device=args.device) if args.agent else None,
+        interface=args.interface,
+        services=args.services,
+        keepalived=args.keepalived,
+        modules=args.module,
+        stop_dpvs=args.stop_dpvs,
+        start_dpvs=args.start_dpvs,
+    )
+    try:
+        with command_server.ending_in_order():
+            return 0 if acceptance.run(subject, lambda text: print(text, flush=True)) else 1
+    except PermissionError as error:
+        raise KeepaliveError(f"the test needs root ({error.strerror})") from None
+
+
 COMMANDS = (
     Command("lab up", "build the cluster and keep it running", arguments, up),
     Command("lab run", "run the failure scenarios and report lost connections", arguments, run),
     Command("lab down", "remove the cluster", no_arguments, down),
+    Command("lab accept", "test the dataplane of this node with real connections", accept_arguments, accept),
 )

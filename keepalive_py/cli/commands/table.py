@@ -23,12 +23,15 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     json_argument(parser)
     namespace_argument(parser)
     parser.add_argument(
-        "--agent", type=_agent, metavar="URL", help="show the table of DPVS, from the dpvs-agent at URL"
+        "--agent",
+        type=agent_address,
+        metavar="URL",
+        help="show the table of DPVS, from the dpvs-agent at URL",
     )
     parser.add_argument("--device", default="", help="with --agent: name a device of DPVS (default dpdk0)")
 
 
-def _agent(text: str) -> str:
+def agent_address(text: str) -> str:
     if not text.startswith(SCHEMES) or text in SCHEMES:
         raise argparse.ArgumentTypeError(f"{text!r} is neither http://HOST:PORT nor unix:PATH")
     return text.rstrip("/")

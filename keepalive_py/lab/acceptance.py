@@ -1,0 +1,304 @@
+"""The acceptance test of a dataplane: the daemon runs one FULLNAT service, and real connections judge it.
+
+Each step begins and ends with healthy servers, and returns what it saw. The first failure ends the test.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from keepalive_py.dataplane import DPVS, IPVS
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.lab.acceptance_network import BACK, BACK_LINK, CLIENT, HELD, LOCAL, PORT, SERVERS, VIP, ask
+from keepalive_py.lab.acceptance_node import PATIENCE, Node, Subject, Weights, extra_ports, virtual_server
+from keepalive_py.lab.daemons import Daemon
+from keepalive_py.lab.waiting import LabError, eventually
+
+__all__ = ["Subject", "run"]
+
+FIRST_WEIGHTS, WEIGHTS = (1, 3, 2), (3, 1, 2)  # before and after the reload
+REQUESTS: Final = 60  # whole rounds of all weights that are used
+# Each worker of DPVS has its own round, and may stop in the middle of it.
+DPVS_REQUESTS, DPVS_TOLERANCE = 300, 20
+
+
+class LeftOut(Exception):
+    """A step does not apply; the text says why."""
+
+
+def require(condition: object, otherwise: str) -> None:
+    if not condition:
+        raise LabError(otherwise)
+
+
+class Acceptance:
+    def __init__(self, node: Node) -> None:
+        self.node, self.network, self.daemon, self.subject = node, node.network, node.daemon, node.subject
+
+    def steps(self) -> dict[str, Callable[[], str]]:
+        return {
+            "start": self.start,
+            "weights": lambda: self.count(FIRST_WEIGHTS),
+            "server fails": self.fail_server,
+            "reload": self.reload,
+            "drain": self.drain,
+            "restart": self.restart,
+            "withdrawal": self.withdraw,
+            "sessions": self.sessions,
+            "doctor": self.doctor,
+            "client address": self.client_address,
+            "many services": self.many_services,
+            "DPVS restarts": self.restart_dpvs,
+            "stop": self.stop,
+            "takeover": self.takeover,
+        }
+
+    def count(self, weights: Weights) -> str:
+        """Wait until the table has these weights, then send requests and count the answers."""
+        self.node.wait_weights(weights)
+        total, tolerance = (DPVS_REQUESTS, DPVS_TOLERANCE) if self.node.dataplane == DPVS else (REQUESTS, 0)
+        answers = Counter(self.network.request()[0] for _ in range(total))
+        shares = ":".join(str(answers[server]) for server in SERVERS)
+        text = f"{shares} connections for the weights {':'.join(map(str, weights))}"
+        for server, weight in zip(SERVERS, weights, strict=True):
+            require(abs(answers[server] - total * weight / sum(weights)) <= (weight and tolerance), text)
+        return text
+
+    @contextlib.contextmanager
+    def open_connections(self) -> Iterator[None]:
+        """Keep a connection to each real server open, and fail if one does not survive the block."""
+        with contextlib.ExitStack() as stack:
+            held: dict[socket.socket, tuple[str, str, int]] = {}
+            while {server for server, _, _ in held.values()} != set(SERVERS):
+                require(len(held) < REQUESTS, f"{REQUESTS} connections did not reach every server")
+                connection = stack.enter_context(self.network.connect())
+                held[connection] = ask(connection)
+            yield
+            for connection, answer in held.items():
+                require(ask(connection) == answer, f"an open connection to {answer[0]} has moved")
+
+    def problems(self) -> list[str]:
+        """Return the critical ones. Warnings may be about the host, such as the size of its tables."""
+        found = self.daemon.status()["problems"]
+        return [" ".join(each.values()) for each in found if each["severity"] == "critical"]
+
+    def wait_healthy(self) -> None:
+        self.node.wait_announced()
+        eventually(lambda: not self.problems(), within=PATIENCE, what=lambda: f"the end of {self.problems()}")
+
+    # ------------------------------------------------------------ the steps
+
+    def start(self) -> str:
+        require(not self.node.table(), "the table is not empty: run this on a node without services")
+        self.network.wire()
+        self.node.configure(FIRST_WEIGHTS)
+        self.daemon.start_and_wait()
+        self.node.wait_weights(FIRST_WEIGHTS)
+        self.wait_healthy()
+        peer = self.network.request()[1]
+        require(peer in (*LOCAL, CLIENT), f"a real server is called by {peer}, which is no local address")
+        return f"from an empty table; {VIP} is announced, and a real server is called by {peer}"
+
+    def fail_server(self) -> str:
+        self.network.stop_servers(SERVERS[1:2])
+        without = self.count((FIRST_WEIGHTS[0], 0, FIRST_WEIGHTS[2]))
+        self.network.start_servers(SERVERS[1:2])
+        return f"{without}; after its return {self.count(FIRST_WEIGHTS)}"
+
+    def reload(self) -> str:
+        with self.open_connections():
+            self.node.configure(WEIGHTS, local=len(LOCAL))
+            self.node.ctl("reload")
+            shares = self.count(WEIGHTS)
+        (entry,) = self.node.table().values()
+        local = sorted(map(str, entry.local_addresses))
+        require(local == list(LOCAL), f"the service has the local addresses {local}")
+        return f"{shares}; one more local address; open connections go on"
+
+    def drain(self) -> str:
+        with self.open_connections():
+            self.node.ctl("drain", SERVERS[0])
+            shares = self.count((0, *WEIGHTS[1:]))
+        self.node.ctl("undrain", SERVERS[0])
+        self.count(WEIGHTS)
+        return f"{shares}; open connections go on"
+
+    def restart(self) -> str:
+        with self.open_connections():
+            self.daemon.kill()
+            self.count(WEIGHTS)
+            self.daemon.start_and_wait()
+            require(self.node.is_announced(), f"{VIP} was withdrawn")
+            self.count(WEIGHTS)
+        writes = self.daemon.status()["table"]["sent_steps"]
+        require(writes == 0, f"the new daemon sent {writes} changes of the table")
+        return "after SIGKILL, with 0 writes; open connections go on"
+
+    def withdraw(self) -> str:
+        self.network.stop_servers(SERVERS)
+        self.node.wait_announced(False)
+        self.network.start_servers(SERVERS)
+        self.node.wait_announced()
+        self.count(WEIGHTS)
+        return f"{VIP} is withdrawn without servers, and announced when they return"
+
+    def sessions(self) -> str:
+        if self.node.dataplane == DPVS:
+            raise LeftOut("the agent of DPVS lists no connections")
+        with self.network.connect() as connection:
+            server, _, _ = ask(connection)
+            client = f"{CLIENT}:{connection.getsockname()[1]}"
+            listed = self.node.ctl("sessions", "--client", client, "--state", "ESTABLISHED", "--json")
+        rows = json.loads(listed)
+        require([row["server"] for row in rows] == [f"{server}:{PORT}"], f"for {client} it lists {rows}")
+        require(rows[0]["local"].partition(":")[0] in LOCAL, f"no local address in {rows}")
+        return f"{client} is listed with {rows[0]['local']} and {server}"
+
+    def doctor(self) -> str:
+        if self.node.dataplane == DPVS:
+            raise LeftOut("its probes do not pass DPVS")
+        self.node.ctl("doctor", "--timeout", "10")
+        return "finds no problem"
+
+    def client_address(self) -> str:
+        if not self.subject.modules:
+            raise LeftOut("needs --module")
+        return "; ".join(self.with_module(*module) for module in self.subject.modules)
+
+    def with_module(self, file: str, *parameters: str) -> str:
+        name, state = Path(file).name.partition(".")[0], f"--state-directory={self.node.home}/modules"
+        self.node.ctl("toa", "load", name, state, f"--file={file}", *(f"--parameter={p}" for p in parameters))
+        try:
+            for _ in range(sum(WEIGHTS)):
+                with self.network.connect() as connection:
+                    seen = ask(connection)[1:]
+                    require(seen == connection.getsockname(), f"with {name}, a server is called by {seen[0]}")
+        finally:
+            self.node.ctl("toa", "unload", name, state)
+        return f"the servers see {CLIENT} with {name}"
+
+    def many_services(self) -> str:
+        total = self.subject.services
+        for services in (total, 1):
+            self.node.configure(WEIGHTS, local=len(LOCAL), services=services)
+            self.node.ctl("reload")
+            table, refusals = self.node.table(), self.daemon.status()["table"]["refusals"]
+            require(not refusals, f"refused: {refusals[:1]}")
+            require(len(table) == services, f"the table has {len(table)} services, not {services}")
+            for port in extra_ports(services):
+                self.network.request(port)
+        return f"a reload makes them {total}, each answers, and a reload removes them"
+
+    def restart_dpvs(self) -> str:
+        if self.node.dataplane != DPVS:
+            raise LeftOut("only with DPVS")
+        if not self.subject.stop_dpvs:
+            raise LeftOut("needs --stop-dpvs and --start-dpvs")
+        self.node.shell(self.subject.stop_dpvs)
+        try:
+            self.node.wait_announced(False)
+        finally:
+            self.node.shell(self.subject.start_dpvs)
+        self.wait_healthy()
+        self.network.add_gateways()
+        return f"{VIP} is withdrawn meanwhile; then {self.count(WEIGHTS)}"
+
+    def stop(self) -> str:
+        status = self.daemon.stop()
+        require(status == 0, f"the daemon ended with status {status}")
+        require(not self.node.table(), "the table is not empty")
+        require(not self.node.is_announced(), f"{VIP} is still announced")
+        require(not any("Traceback" in line for line in self.daemon.lines()), "the log has a traceback")
+        return "the table is empty, and the address is withdrawn"
+
+    def takeover(self) -> str:
+        """Keepalived has FULLNAT only with the patches. With NAT the servers need a route to the client."""
+        if self.node.dataplane != IPVS:
+            raise LeftOut("only with IPVS")
+        if not self.subject.keepalived:
+            raise LeftOut("needs --keepalived")
+        node, method = self.node, "FNAT" if self.node.is_patched else "NAT"
+        service = virtual_server(PORT, WEIGHTS, method, "delay_loop 3\nalpha")
+        self.daemon.config.write_text(f"{node.local_addresses(2) if node.is_patched else ''}\n{service}\n")
+        node.host.add_addresses(HELD, VIP)
+        if node.is_patched:
+            node.host.add_addresses(BACK_LINK, *LOCAL[:2])
+        else:
+            self.network.servers.route(f"{CLIENT}/32", BACK)
+        with self.keepalived() as old:
+            self.count(WEIGHTS)
+            with self.open_connections(), ThreadPoolExecutor(1) as thread:
+                options = ("-G", f"--control={self.daemon.control}", *node.own_options)
+                takeover, requests = thread.submit(node.ctl, "takeover", "--", *options), 0
+                while not takeover.done():
+                    self.network.request()
+                    requests += 1
+                    time.sleep(0.02)
+                takeover.result()
+            old.wait()
+            self.count(WEIGHTS)
+            writes = self.daemon.status()["table"]["sent_steps"]
+        return (
+            f"of {method} from keepalived, with {writes} writes; {requests} new and all open connections work"
+        )
+
+    @contextlib.contextmanager
+    def keepalived(self) -> Iterator[Daemon]:
+        """Run keepalived. At the end stop it, and the daemon that has replaced it."""
+        old = _Keepalived(self.node.host, self.node.home)
+        old.program = self.subject.keepalived
+        old.start()
+        try:
+            yield old
+        finally:
+            old.stop()
+            pid_file = self.node.home / "p.pid"
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                os.kill(int(pid_file.read_text()), signal.SIGTERM)
+            eventually(lambda: not self.node.table(), within=PATIENCE, what="an empty table")
+            eventually(lambda: not pid_file.exists(), within=PATIENCE, what="the end of the daemon")
+
+
+class _Keepalived(Daemon):
+    def command(self) -> list[str]:
+        """Leave out the pid file of BFD, which versions with the FULLNAT patches do not know."""
+        return [word for word in super().command() if not word.startswith("-b")]
+
+
+def run(subject: Subject, say: Callable[[str], None]) -> bool:
+    """Run the steps, report each, and return whether none failed. Raises KeepaliveError, OSError."""
+    with tempfile.TemporaryDirectory(prefix="keepalive-accept.") as home:
+        node = Node(subject, Path(home))
+        with contextlib.closing(node.network):
+            try:
+                say(f"Testing {node}")
+                return all(
+                    _run_step(name, step, node, say) for name, step in Acceptance(node).steps().items()
+                )
+            finally:
+                if node.daemon.child is not None:
+                    node.daemon.stop()
+
+
+def _run_step(name: str, step: Callable[[], str], node: Node, say: Callable[[str], None]) -> bool:
+    try:
+        say(f"passed    {name:<16}{step()}")
+    except LeftOut as reason:
+        say(f"left out  {name:<16}{reason}")
+    except (KeepaliveError, OSError) as error:
+        say(f"FAILED    {name:<16}{error or type(error).__name__}")
+        if log := node.daemon.tail():
+            say(f"The end of the log:\n{log}")
+        return False
+    return True

@@ -1,0 +1,162 @@
+"""The client, the node and the real servers of the acceptance test.
+
+    client 198.18.0.7 --- .1 node .1 --- 198.18.1.11-13 real servers
+
+The node is a new network namespace where the dataplane allows it. DPVS and a kernel with the FULLNAT patches
+exist once on a machine: then it is the caller's namespace, and `close` removes what was added to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Iterable
+from typing import Any, Final
+
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.lab.host import Host
+from keepalive_py.lab.waiting import LabError
+from keepalive_py.wire import dpvs
+
+# RFC 2544 reserves 198.18.0.0/15 for tests.
+CLIENT, FRONT, BACK, VIP = "198.18.0.7", "198.18.0.1", "198.18.1.1", "198.18.2.1"
+CHECKER: Final = "198.18.1.2"  # of Linux, beside DPVS
+SERVERS: Final = ("198.18.1.11", "198.18.1.12", "198.18.1.13")
+LOCAL: Final = ("198.18.1.201", "198.18.1.202", "198.18.1.203")
+PORT: Final = 80
+FRONT_LINK, BACK_LINK = "accept-front", "accept-back"
+ANNOUNCED, DRAINING, HELD = "accept-vip", "accept-drain", "accept-hold"
+TIMEOUT: Final = 20.0  # s for a connection
+
+
+class _Answer(asyncio.Protocol):
+    """Answers each message with the address of the server, and the address and port of its peer."""
+
+    def __init__(self, transports: set[Any]) -> None:
+        self._transports = transports
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+        self._transports.add(transport)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._transports.discard(self._transport)
+
+    def data_received(self, data: bytes) -> None:
+        connection = self._transport.get_extra_info("socket")
+        peer, port = connection.getpeername()
+        self._transport.write(f"{connection.getsockname()[0]} {peer} {port}".encode())
+
+
+def ask(connection: socket.socket) -> tuple[str, str, int]:
+    """Return the real server, and the address and port that it sees. Raises OSError, LabError."""
+    connection.sendall(b"?")
+    words = connection.recv(100).decode(errors="replace").split()
+    if len(words) != 3 or not words[2].isdigit():
+        raise LabError(f"a connection gave {words} instead of the answer of a real server")
+    return words[0], words[1], int(words[2])
+
+
+class Network:
+    """With `agent`, all hosts are on `interface`, which leads to the device of DPVS. The methods raise
+    KeepaliveError and OSError."""
+
+    def __init__(self, *, is_isolated: bool, agent: DpvsAgent | None = None, interface: str = "") -> None:
+        self._agent, self._interface = agent, interface
+        self._undo = contextlib.ExitStack()
+        self._listeners: dict[str, asyncio.Server] = {}
+        self._transports: set[Any] = set()
+        self.node = Host("node", is_new=is_isolated)
+        self.client, self.servers = Host("client"), Host("servers")
+        for host in (self.node, self.client, self.servers):
+            self._undo.callback(host.close)
+        self._undo.callback(self.servers.call, self._close_sockets)
+
+    def wire(self) -> None:
+        """The real servers get no route to the client."""
+        for name in (ANNOUNCED, DRAINING, HELD):  # the daemon would need the module dummy to create them
+            self._connect(name, self.node, f"{name}-e")
+        if self._agent is None:
+            for name, host, address in ((FRONT_LINK, self.client, FRONT), (BACK_LINK, self.servers, BACK)):
+                self._connect(name, host, "eth0")
+                self.node.add_addresses(name, f"{address}/24")
+                self.node.sysctl(f"net.ipv4.conf.{name}.forwarding", 1)
+            if self.node.is_new:
+                self.node.sysctl("net.ipv4.ip_forward", 1)
+        else:
+            self._attach(self.client, "eth0")
+            self._attach(self.servers, "eth0")
+            self._attach(self.node, BACK_LINK)
+            self._undo.callback(self._delete, BACK_LINK)
+            self.node.add_addresses(BACK_LINK, f"{CHECKER}/24")
+            self._undo.callback(self._remove_gateways)
+            self.add_gateways()
+        self.client.add_addresses("eth0", f"{CLIENT}/24")
+        self.client.route(f"{VIP}/32", FRONT)
+        self.servers.add_addresses("eth0", *(f"{address}/24" for address in SERVERS))
+        self.start_servers(SERVERS)
+
+    def _connect(self, name: str, other: Host, other_name: str) -> None:
+        self.node.connect(name, other, other_name)
+        self._undo.callback(self._delete, name)
+
+    def _delete(self, name: str) -> None:
+        self.node.request("link", "del", index=self.node.index(name))
+
+    def _attach(self, host: Host, name: str) -> None:
+        try:
+            link = self.node.index(self._interface)
+        except OSError:
+            raise LabError(f"this host has no interface {self._interface}") from None
+        with open(host.path, "rb") as namespace:
+            place = {"ifname": name, "link": link, "net_ns_fd": namespace.fileno()}
+            self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **place)
+        host.request("link", "set", index=host.index(name), state="up")
+
+    def add_gateways(self) -> None:
+        """Give the device of DPVS its own addresses."""
+        if not self.node.run(self._send_gateways("PUT")):
+            raise LabError(f"DPVS does not add {FRONT} and {BACK} to its device")
+
+    def _remove_gateways(self) -> None:
+        with contextlib.suppress(KeepaliveError):  # the test has reported it
+            self.node.run(self._send_gateways("DELETE"))
+
+    async def _send_gateways(self, method: str) -> bool:
+        from keepalive_py.dataplane.dpvs_client import AgentClient
+
+        assert self._agent is not None
+        client, path = AgentClient(self._agent), f"{dpvs.device_path(self._agent.device)}/addr"
+        client.open()
+        try:
+            replies = [await client.send(method, path, {"addr": f"{each}/24"}) for each in (FRONT, BACK)]
+        finally:
+            await client.close()
+        return all(reply.ok for reply in replies)
+
+    def start_servers(self, addresses: Iterable[str]) -> None:
+        for address in addresses:
+            start = self.servers.loop.create_server(lambda: _Answer(self._transports), address, PORT)
+            self._listeners[address] = self.servers.run(start)
+
+    def stop_servers(self, addresses: Iterable[str]) -> None:
+        """Refuse new connections. Open ones are still answered."""
+        for address in addresses:
+            self.servers.call(self._listeners.pop(address).close)
+
+    def connect(self, port: int = PORT) -> socket.socket:
+        return self.client.call(socket.create_connection, (VIP, port), TIMEOUT)
+
+    def request(self, port: int = PORT) -> tuple[str, str, int]:
+        """Ask on a new connection."""
+        with self.connect(port) as connection:
+            return ask(connection)
+
+    def _close_sockets(self) -> None:
+        for each in (*self._listeners.values(), *self._transports):
+            each.close()
+
+    def close(self) -> None:
+        self._undo.close()

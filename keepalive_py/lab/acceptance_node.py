@@ -1,0 +1,165 @@
+"""The node of the acceptance test: its configuration, its daemon and its table."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane import AUTO, DPVS, IPVS, NFTABLES, choose
+from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA
+from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
+from keepalive_py.dataplane.ipvs_socket import IpvsSocket
+from keepalive_py.errors import FeatureMissing
+from keepalive_py.lab.acceptance_network import (
+    ANNOUNCED,
+    BACK_LINK,
+    DRAINING,
+    HELD,
+    LOCAL,
+    PORT,
+    SERVERS,
+    VIP,
+    Network,
+)
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.waiting import LabError, equal, eventually
+from keepalive_py.plan.table import Table
+
+PATIENCE: Final = 120.0  # s for the daemon to follow a change
+FIRST_EXTRA_PORT: Final = 1001
+CHECK: Final = "TCP_CHECK {\nconnect_timeout 10\n}\n"
+
+Weights = Sequence[int]  # of SERVERS
+
+
+@dataclass(frozen=True, kw_only=True)
+class Subject:
+    """What is tested. `modules`: the file and the parameters of each; `stop_dpvs`, `start_dpvs`: commands
+    for a shell."""
+
+    dataplane: str = AUTO
+    agent: DpvsAgent | None = None
+    interface: str = ""
+    services: int = 300
+    keepalived: str = ""
+    modules: Sequence[Sequence[str]] = ()
+    stop_dpvs: str = ""
+    start_dpvs: str = ""
+
+
+async def _has_ipvs() -> bool:
+    with contextlib.closing(IpvsSocket()) as ipvs:
+        try:
+            await ipvs.open()
+        except FeatureMissing:
+            return False
+    return True
+
+
+class Node:
+    """The methods raise KeepaliveError and OSError."""
+
+    def __init__(self, subject: Subject, home: Path) -> None:
+        self.subject, self.home = subject, home
+        has_ipvs = subject.dataplane in (AUTO, IPVS) and asyncio.run(_has_ipvs())
+        self.dataplane = subject.dataplane if subject.dataplane != AUTO else IPVS if has_ipvs else NFTABLES
+        self.is_patched = has_ipvs and read_sysctl(SENDS_TOA) != ""
+        self.sends_toa = self.is_patched or self.dataplane == DPVS  # without `toa { insert }`
+        self.network = Network(
+            is_isolated=not self.sends_toa, agent=subject.agent, interface=subject.interface
+        )
+        self.host = self.network.node
+        self.own_options = ("--dataplane", self.dataplane, "--state-directory", str(home / "state"))
+        self.daemon = KeepalivePy(self.host, home, options=("-G", "--strict", *self.own_options))
+
+    def __str__(self) -> str:
+        patches = " with the FULLNAT patches" if self.is_patched else ""
+        return f"the {self.dataplane} dataplane on Linux {os.uname().release}{patches}"
+
+    def configure(self, weights: Weights, *, local: int = 2, services: int = 1) -> None:
+        """Write the configuration, with so many local addresses and services."""
+        blocks = [
+            self.local_addresses(local),
+            virtual_server(
+                PORT, weights, "FNAT", "delay_loop 0.3\nwarmup 0\nretry 1\ndelay_before_retry 0.1"
+            ),
+            *(virtual_server(port, weights, "FNAT", check="") for port in extra_ports(services)),
+            f"bgp_announcer {{\nprefix {VIP}/32\nannounce_after 0\nhold_down 0",
+            f'drain_quiet 0.1\nstate_directory "{self.home}"',
+            f"interface {ANNOUNCED}\ndrain_interface {DRAINING}\nnot_announced_interface {HELD}\n}}",
+        ]
+        if agent := self.subject.agent:
+            blocks.append(f"dpvs {{\nagent {agent.agent}\ndevice {agent.device}\n}}")
+        if self.subject.modules and not self.sends_toa:
+            blocks.append("toa {\ninsert {\n}\n}")
+        self.daemon.config.write_text("\n".join(blocks) + "\n")
+
+    def local_addresses(self, count: int) -> str:
+        interface = "" if self.subject.agent else BACK_LINK
+        lines = "".join(f"{address} {interface}\n" for address in LOCAL[:count])
+        return f"local_address_group local {{\n{lines}}}"
+
+    def ctl(self, *words: str) -> str:
+        """Run keepalive-ctl on the node, and return its output. Raises LabError if it fails."""
+        program = str(Path(self.daemon.program).with_name("keepalive-ctl"))
+        return self.host.output(["env", f"KEEPALIVE_CONTROL={self.daemon.control}", program, *words])
+
+    def shell(self, command: str) -> None:
+        """Run a command of the operator. It may leave a daemon behind, so its output is not a pipe."""
+        with (self.home / "command.log").open("w+") as log:
+            status = subprocess.call(command, shell=True, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            log.seek(0)
+            if status:
+                raise LabError(f"`{command}` ended with status {status}\n{log.read()}")
+
+    def table(self) -> Table:
+        async def read() -> Table:
+            dataplane = await choose(self.dataplane, warn=print, agent=self.subject.agent)
+            try:
+                return await dataplane.read()
+            finally:
+                await dataplane.close()
+
+        return self.host.run(read(), limit=PATIENCE)
+
+    def weights(self) -> dict[str, int]:
+        """Return the servers of the first service that get new connections."""
+        return {
+            str(server.address): destination.weight
+            for key, entry in self.table().items()
+            if key.endpoint and key.endpoint.port == PORT
+            for server, destination in entry.destinations.items()
+            if destination.weight
+        }
+
+    def wait_weights(self, weights: Weights) -> None:
+        wanted = {server: weight for server, weight in zip(SERVERS, weights, strict=True) if weight}
+        equal(self.weights, wanted, within=PATIENCE, what="the weights in the table")
+
+    def is_announced(self) -> bool:
+        return VIP in self.host.addresses(ANNOUNCED)
+
+    def wait_announced(self, wanted: bool = True) -> None:
+        what = f"{VIP} {'on' if wanted else 'not on'} {ANNOUNCED}"
+        eventually(lambda: self.is_announced() == wanted, within=PATIENCE, what=what)
+
+
+def extra_ports(services: int) -> range:
+    return range(FIRST_EXTRA_PORT, FIRST_EXTRA_PORT + services - 1)
+
+
+def virtual_server(port: int, weights: Weights, method: str, more: str = "", check: str = CHECK) -> str:
+    local = "laddr_group_name local" if method == "FNAT" else ""
+    servers = "".join(
+        f"real_server {server} {PORT} {{\nweight {weight}\n{check}}}\n"
+        for server, weight in zip(SERVERS, weights, strict=True)
+    )
+    settings = f"lb_algo wrr\nlb_kind {method}\nprotocol TCP\n{local}\n{more}"
+    return f"virtual_server {VIP} {port} {{\n{settings}\n{servers}}}"

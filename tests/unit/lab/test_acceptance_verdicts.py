@@ -1,0 +1,50 @@
+"""What the acceptance test refuses. tests/traffic and tests/kernel run it."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from keepalive_py.cli import ctl
+from keepalive_py.cli.takeover import programs
+from keepalive_py.lab.acceptance import Acceptance
+from keepalive_py.lab.acceptance_network import SERVERS
+from keepalive_py.lab.waiting import LabError
+
+
+@pytest.mark.parametrize(
+    ("dataplane", "shares", "is_accepted"),
+    [
+        ("ipvs", (20, 0, 40), True),
+        ("ipvs", (21, 0, 39), False),
+        ("dpvs", (108, 0, 192), True),
+        ("dpvs", (150, 0, 150), False),
+        ("dpvs", (100, 1, 199), False),
+    ],
+)
+def test_connections_must_follow_the_weights(dataplane, shares, is_accepted):
+    node = Mock(dataplane=dataplane)
+    node.network.request.side_effect = [
+        (server, "", 0) for server, share in zip(SERVERS, shares, strict=True) for _ in range(share)
+    ]
+    text = "{}:{}:{} connections for the weights 1:0:2".format(*shares)
+    if is_accepted:
+        assert Acceptance(node).count((1, 0, 2)) == text
+    else:
+        with pytest.raises(LabError, match=text):
+            Acceptance(node).count((1, 0, 2))
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("--dataplane dpvs", "needs --agent and --interface"),
+        ("--interface eth1", "need --dataplane dpvs"),
+        ("--dataplane dpvs --agent unix:/none --interface eth1 --stop-dpvs true", "give both"),
+        ("--services 0", "1 to 10000"),
+        ("--keepalived keepalived", "would disable runner.service"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(words, error, capsys, monkeypatch):
+    monkeypatch.setattr(programs, "unit_of", lambda _: "runner.service")
+    assert ctl.main(["lab", "accept", *words.split()]) == 1
+    assert error in capsys.readouterr().err
