@@ -12,6 +12,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
+from pathlib import Path
 
 import pytest
 from strategies import loaded
@@ -271,6 +272,32 @@ async def test_a_kernel_that_demands_rate_limits_gets_them(first, monkeypatch) -
     assert (refusal.step, "15 letters" in refusal.hint) == (invalid, True)
     assert await plane.read() == {KEY: ServiceEntry(Service(KEY, "rr"), {}, (LOCAL,))}
     assert (await plane.counters())[KEY].service.bytes_in == 4
+
+
+class RecordedKernel(FullnatKernel):
+    """The dumps of Linux 3.10.0-514 with all four patches of arikachen/lbmanager, after one connection."""
+
+    def dump(self, command: int, payload: bytes = b"") -> Iterator[memoryview]:
+        for line in Path(__file__).with_name("fullnat-3.10-with-limits.txt").read_text().splitlines():
+            name, answer = line.split()
+            if Command[name] == command:
+                yield memoryview(bytes.fromhex(answer))
+
+
+async def test_the_table_of_a_real_kernel_with_rate_limits_is_read(monkeypatch) -> None:
+    monkeypatch.setattr(ipvs_socket, "GenericNetlink", RecordedKernel)
+    plane = ipvs.IpvsDataplane()
+    await plane.open()
+
+    ((key, entry),) = (await plane.read()).items()
+    counted = (await plane.counters())[key].service
+
+    assert (str(key), entry.service) == ("TCP 198.18.2.1:80", Service(key, "wrr"))
+    assert [(each.forwarding, each.weight) for each in entry.destinations.values()] == [
+        (Forwarding.FNAT, weight) for weight in (1, 3, 2)
+    ]
+    assert list(map(str, entry.local_addresses)) == ["198.18.1.201", "198.18.1.202"]
+    assert (counted.connections, counted.packets_in, counted.bytes_in) == (1, 6, 261)
 
 
 async def test_an_invalid_service_is_no_sign_of_rate_limits(monkeypatch) -> None:
