@@ -74,7 +74,7 @@ def ignored_keywords(language: Language) -> Iterator[str]:
     for why, names in by_reason.items():
         yield f"| {', '.join(dict.fromkeys(names))} | {why} |"
     rest = f"{len(UNSUPPORTED_GLOBALS)} of `global_defs`, at the end of [reference.md](reference.md)"
-    yield f"| {rest} | see there |"
+    yield f"| {rest} | the reference has the reasons |"
 
 
 def _all(grammar: Grammar) -> Iterator[Keyword]:
