@@ -86,9 +86,9 @@ class Network:
             if self.node.is_new:
                 self.node.sysctl("net.ipv4.ip_forward", 1)
         else:
-            self._attach(self.client, "eth0")
-            self._attach(self.servers, "eth0")
-            self._attach(self.node, BACK_LINK)
+            self._attach(self.client, "eth0", CLIENT)
+            self._attach(self.servers, "eth0", SERVERS[0])
+            self._attach(self.node, BACK_LINK, CHECKER)
             self._undo.callback(self._delete, BACK_LINK)
             self.node.add_addresses(BACK_LINK, f"{CHECKER}/24")
             self._undo.callback(self._remove_gateways)
@@ -105,13 +105,15 @@ class Network:
     def _delete(self, name: str) -> None:
         self.node.request("link", "del", index=self.node.index(name))
 
-    def _attach(self, host: Host, name: str) -> None:
+    def _attach(self, host: Host, name: str, address: str) -> None:
+        """The MAC address is the same in each run, because DPVS remembers its neighbours."""
+        mac = f"02:00:{socket.inet_aton(address).hex(':')}"
         try:
             link = self.node.index(self._interface)
         except OSError:
             raise LabError(f"this host has no interface {self._interface}") from None
         with open(host.path, "rb") as namespace:
-            place = {"ifname": name, "link": link, "net_ns_fd": namespace.fileno()}
+            place = {"ifname": name, "link": link, "address": mac, "net_ns_fd": namespace.fileno()}
             self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **place)
         host.request("link", "set", index=host.index(name), state="up")
 

@@ -1,11 +1,19 @@
 """`keepalive-ctl lab accept` with nftables. tests/kernel runs it with IPVS."""
 
+import contextlib
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
+from lab.dpvs_agent import DpvsAgent as Agent
+
+from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.kernel import namespaces
 from keepalive_py.lab import acceptance
+from keepalive_py.lab.acceptance_network import BACK, BACK_LINK, FRONT, Network
 from keepalive_py.lab.acceptance_node import Node
+from keepalive_py.lab.host import Host
 
 CTL = Path(sys.executable).with_name("keepalive-ctl")
 
@@ -30,3 +38,34 @@ def test_it_leaves_a_node_with_services_alone(monkeypatch):
     assert said[1:] == [
         "FAILED    start           the table is not empty: run this on a node without services"
     ]
+
+
+def test_beside_dpvs_each_run_has_the_same_neighbours_and_leaves_nothing():
+    """DPVS 1.10.2 sent the answers of a second run to the MAC addresses of the first."""
+
+    def wire_twice():
+        namespaces.set_loopback_up()
+        node, agent, seen = Host("node", is_new=False), Agent(), []
+        settings = DpvsAgent(agent=node.run(agent.start()), device="dpdk0")
+        node.connect("wire", node, "port")
+        for _ in range(2):
+            with contextlib.closing(Network(is_isolated=False, agent=settings, interface="wire")) as network:
+                network.wire()
+                assert set(agent.addresses) == {("dpdk0", FRONT), ("dpdk0", BACK)}
+                links = ((network.client, "eth0"), (network.servers, "eth0"), (network.node, BACK_LINK))
+                seen.append([mac_of(*each) for each in links])
+            assert not agent.addresses
+            assert not [name for _, name in socket.if_nameindex() if name.startswith("accept")]
+        node.run(agent.stop())
+        node.close()
+        return seen
+
+    first, second = namespaces.run_in_new(wire_twice)
+    assert first == second
+    assert len(set(first)) == 3
+
+
+def mac_of(host, name):
+    with host.call(socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as link:
+        link.bind((name, 0))
+        return link.getsockname()[4]
