@@ -31,6 +31,7 @@ FIRST_WEIGHTS, WEIGHTS = (1, 3, 2), (3, 1, 2)  # before and after the reload
 REQUESTS: Final = 60  # whole rounds of all weights that are used
 # Each worker of DPVS has its own round, and may stop in the middle of it.
 DPVS_REQUESTS, DPVS_TOLERANCE = 300, 20
+TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover
 
 
 class LeftOut(Exception):
@@ -244,7 +245,7 @@ class Acceptance:
                 while not takeover.done():
                     self.network.request()
                     requests += 1
-                    time.sleep(0.02)
+                    time.sleep(TAKEOVER_PAUSE)
                 takeover.result()
             old.wait()
             self.count(WEIGHTS)

@@ -33,6 +33,7 @@ from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.plan.table import Table
 
 PATIENCE: Final = 120.0  # s for the daemon to follow a change
+COMMAND_LIMIT: Final = 300.0  # s; longer than a takeover waits for the new daemon
 FIRST_EXTRA_PORT: Final = 1001
 CHECK: Final = "TCP_CHECK {\nconnect_timeout 10\n}\n"
 
@@ -109,7 +110,8 @@ class Node:
     def ctl(self, *words: str) -> str:
         """Run keepalive-ctl on the node, and return its output. Raises LabError if it fails."""
         program = str(Path(self.daemon.program).with_name("keepalive-ctl"))
-        return self.host.output(["env", f"KEEPALIVE_CONTROL={self.daemon.control}", program, *words])
+        control = f"KEEPALIVE_CONTROL={self.daemon.control}"
+        return self.host.output(["env", control, program, *words], limit=COMMAND_LIMIT)
 
     def shell(self, command: str) -> None:
         """Run a command of the operator. It may leave a daemon behind, so its output is not a pipe."""

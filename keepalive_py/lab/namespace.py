@@ -53,11 +53,16 @@ class Namespace:
         """Run `ip` commands in one process. Raises LabError at the first that fails."""
         self.output(["ip", "-batch", "-"], stdin="\n".join(commands) + "\n")
 
-    def output(self, argv: list[str], *, stdin: str = "") -> str:
-        """Run a command and return its output. Raises LabError if it fails."""
+    def output(self, argv: list[str], *, stdin: str = "", limit: float = LIMIT) -> str:
+        """Run a command and return its output. Raises LabError if it fails, or takes over `limit` seconds."""
         pipe = subprocess.PIPE
         child = self.call(subprocess.Popen, argv, text=True, stdin=pipe, stdout=pipe, stderr=pipe)
-        text, errors = child.communicate(stdin, timeout=LIMIT)
+        try:
+            text, errors = child.communicate(stdin, timeout=limit)
+        except subprocess.TimeoutExpired:
+            with child:
+                child.kill()
+            raise LabError(f"{self.name}: {' '.join(argv)}: no end within {limit:g} s") from None
         if child.returncode:
             raise LabError(
                 f"{self.name}: {' '.join(argv)} <<< {stdin.strip()}\n{errors.strip() or text.strip()}"

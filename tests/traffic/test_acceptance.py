@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from lab.dpvs_agent import DpvsAgent as Agent
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
@@ -14,6 +15,7 @@ from keepalive_py.lab import acceptance
 from keepalive_py.lab.acceptance_network import BACK, BACK_LINK, FRONT, Network
 from keepalive_py.lab.acceptance_node import Node
 from keepalive_py.lab.host import Host
+from keepalive_py.lab.waiting import LabError
 
 CTL = Path(sys.executable).with_name("keepalive-ctl")
 
@@ -69,3 +71,8 @@ def mac_of(host, name):
     with host.call(socket.socket, socket.AF_PACKET, socket.SOCK_RAW) as link:
         link.bind((name, 0))
         return link.getsockname()[4]
+
+
+def test_a_command_that_hangs_is_a_failure_of_its_step():
+    with contextlib.closing(Host("node")) as node, pytest.raises(LabError, match=r"no end within 0\.1 s"):
+        node.output([sys.executable, "-c", "import time; time.sleep(60)"], limit=0.1)
