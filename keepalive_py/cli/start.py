@@ -27,11 +27,11 @@ from keepalive_py.system.pidfile import AlreadyRunning, PidFile
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
+from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 __all__ = ["start"]
 
 EXIT_OK, EXIT_FATAL, EXIT_PERMISSION, EXIT_TABLE_MANAGED, EXIT_SOFTWARE = 0, 1, 4, 69, 70
-VRRP_MODULE = "keepalive_py.vrrp.process"
 
 
 def start(options: Options, words: Sequence[str]) -> int:
@@ -227,6 +227,8 @@ async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths)
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
         return await RealServer(options, ready, ServiceNotifier.take_over()).run()
+    gc.disable()  # until the end of the start, which freezes the modules
     from keepalive_py.daemon.runtime import DaemonRuntime  # after the fork: VRRP does not need it
 
+    gc.freeze()
     return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over()).run()

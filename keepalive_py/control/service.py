@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.control import ControlApi, Webhook
 from keepalive_py.config.model import Config
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction, LogFunction
-from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.control.http.unix_socket import ControlSocket
 from keepalive_py.control.webhooks import Webhooks
+
+if TYPE_CHECKING:
+    from keepalive_py.control.http.tcp_listener import TcpListener
 
 
 class ControlService(Component):
@@ -32,7 +34,8 @@ class ControlService(Component):
         self.host = host
         self.path = path
         self.socket = ControlSocket(host, warn, internal_error, group)
-        self.tcp = TcpListener(host, warn, internal_error)
+        self.tcp: TcpListener | None = None  # from the first `control` block on
+        self._reporters = warn, internal_error
         self.webhooks = Webhooks(warn)
 
     async def configure(self, config: Config) -> None:
@@ -40,7 +43,12 @@ class ControlService(Component):
             self.socket.open(self.path)
         await self.socket.recreate_if_missing()
         blocks = [block for block in config.extensions.get("control", ()) if isinstance(block, ControlApi)]
-        await self.tcp.configure(blocks[0] if blocks else None)
+        if blocks and self.tcp is None:
+            from keepalive_py.control.http.tcp_listener import TcpListener
+
+            self.tcp = TcpListener(self.host, *self._reporters)
+        if self.tcp is not None:
+            await self.tcp.configure(blocks[0] if blocks else None)
         hooks = [block for block in config.extensions.get("webhook", ()) if isinstance(block, Webhook)]
         await self.webhooks.configure(hooks, self.host.event_log)
 
@@ -51,7 +59,8 @@ class ControlService(Component):
     async def release(self, *, keep_table: bool) -> None:
         """Stop serving the API."""
         await self.socket.close()
-        await self.tcp.close()
+        if self.tcp is not None:
+            await self.tcp.close()
 
     async def close(self, *, keep_table: bool) -> None:
         """Send the last events to the webhooks and stop them."""

@@ -44,8 +44,9 @@ from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.stored_data import StoredData
 from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.daemon.upgrade_requests import UpgradeRequests
-from keepalive_py.dataplane import AUTO, IPVS, agent_of, choose
+from keepalive_py.dataplane import AUTO, agent_of, choose
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
@@ -214,7 +215,9 @@ class DaemonRuntime:
         config, name = self.running.config, self.options.dataplane
         if name == AUTO and not self.options.serve_checkers:  # for the sync daemon, which only IPVS has
             with contextlib.suppress(FeatureMissing):
-                return await choose(IPVS, namespace=config.global_defs.net_namespace_ipvs, warn=log.warning)
+                ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
+                await ipvs.open()
+                return ipvs
             name = "memory"
         return await choose(
             name,

@@ -32,14 +32,10 @@ from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import nftables
-from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
-from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs_socket import IPVS_FEATURES
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
-from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
 from keepalive_py.system.state_directory import StateDirectory
@@ -54,11 +50,17 @@ RANDOM_NUMBERS_TIMEOUT: Final = 20.0  # seconds
 Factory = Callable[[str | None, DpvsAgent | None], Dataplane]
 
 FACTORIES: Mapping[str, Factory] = {
-    "ipvs": lambda namespace, agent: FullnatSnatDataplane(namespace=namespace),
+    "ipvs": lambda namespace, agent: _ipvs(namespace),
     "memory": lambda namespace, agent: MemoryDataplane(),
     DPVS: lambda namespace, agent: _dpvs(agent),
     NFTABLES: lambda namespace, agent: _nftables(namespace),
 }
+
+
+def _ipvs(namespace: str | None) -> Dataplane:
+    from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
+
+    return FullnatSnatDataplane(namespace=namespace)
 
 
 def _nftables(namespace: str | None) -> Dataplane:
@@ -69,6 +71,9 @@ def _nftables(namespace: str | None) -> Dataplane:
 
 def in_use(namespace: str | None = None) -> str:
     """Return the name of the dataplane that has the services of the kernel, for a reader without a daemon."""
+    from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+    from keepalive_py.kernel.nft_socket import has_table
+
     return NFTABLES if has_table(SERVICES_TABLE, namespace) else IPVS
 
 
@@ -152,6 +157,8 @@ async def _with_fwmarks(
     """Serve groups by fwmark if possible, else by address."""
     if marks is None or dataplane.name != "ipvs":
         return dataplane
+    from keepalive_py.dataplane.fwmark import FwmarkDataplane
+
     with_marks = FwmarkDataplane(dataplane, marks, namespace=namespace)
     try:
         await with_marks.open()

@@ -25,7 +25,7 @@ from keepalive_py.system import log
 __all__ = ["MovableTimer", "VrrpLoop", "open_alarm"]
 
 MAX_SLEEP: Final = 4.0  # s
-MIN_GRACE, MAX_GRACE = 0.5, 3.0  # s from the end of a sleep to the alarm
+MIN_GRACE, MAX_GRACE = 0.5, 3.0  # s from the end of a sleep to the alarm; a long sleep has twice its length
 TIMES: Final = struct.Struct("4l")  # struct itimerspec: the interval, then the first expiry
 TFD_TIMER_ABSTIME: Final = 1
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -53,9 +53,10 @@ class _Selector(selectors.EpollSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         now = time.monotonic()
         end = math.inf if timeout is None else now + timeout
+        events = None
         while now < (wake_at := min(end, *self.deadlines.values(), now + MAX_SLEEP)):
             if wake_at + MIN_GRACE > self._alarm_at:
-                self._set_alarm(wake_at + MAX_GRACE)
+                self._set_alarm(wake_at + max(MAX_GRACE, 2 * (wake_at - now)))
             events = self._epoll.poll(wake_at - now, 2)
             try:
                 if events and (len(events) > 1 or not self.shortcuts.get(events[0][0], bool)()):
@@ -67,7 +68,7 @@ class _Selector(selectors.EpollSelector):
         if self.deadlines and min(self.deadlines.values()) <= now:
             for timer in [timer for timer, when in self.deadlines.items() if when <= now]:
                 timer.become_due()
-        return super().select(0)
+        return [] if events == [] else super().select(0)
 
     def _set_alarm(self, when: float) -> None:
         self._alarm_at = when
