@@ -59,6 +59,10 @@ def ask(connection: socket.socket) -> tuple[str, str, int]:
     return words[0], words[1], int(words[2])
 
 
+def _delete(host: Host, name: str) -> None:
+    host.request("link", "del", index=host.index(name))
+
+
 class Network:
     """With `agent`, all hosts are on `interface`, which leads to the device of DPVS. The methods raise
     KeepaliveError and OSError."""
@@ -89,7 +93,6 @@ class Network:
             self._attach(self.client, "eth0", CLIENT)
             self._attach(self.servers, "eth0", SERVERS[0])
             self._attach(self.node, BACK_LINK, CHECKER)
-            self._undo.callback(self._delete, BACK_LINK)
             self.node.add_addresses(BACK_LINK, f"{CHECKER}/24")
             self._undo.callback(self._remove_gateways)
             self.add_gateways()
@@ -100,10 +103,7 @@ class Network:
 
     def _connect(self, name: str, other: Host, other_name: str) -> None:
         self.node.connect(name, other, other_name)
-        self._undo.callback(self._delete, name)
-
-    def _delete(self, name: str) -> None:
-        self.node.request("link", "del", index=self.node.index(name))
+        self._undo.callback(_delete, self.node, name)
 
     def _attach(self, host: Host, name: str, address: str) -> None:
         """The MAC address is the same in each run, because DPVS remembers its neighbours."""
@@ -115,6 +115,7 @@ class Network:
         with open(host.path, "rb") as namespace:
             place = {"ifname": name, "link": link, "address": mac, "net_ns_fd": namespace.fileno()}
             self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **place)
+        self._undo.callback(_delete, host, name)  # the end of its namespace would free the address too late
         host.request("link", "set", index=host.index(name), state="up")
 
     def add_gateways(self) -> None:
