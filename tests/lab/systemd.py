@@ -38,6 +38,7 @@ for target in {" ".join(TARGETS)}; do
     printf '[Unit]\\nDefaultDependencies=no\\n' >root{UNITS}/$target.target
 done
 exec chroot root /usr/bin/env -i container=lab SYSTEMD_UNIT_PATH={UNITS} \\
+    SYSTEMD_GENERATOR_PATH=/none SYSTEMD_ENVIRONMENT_GENERATOR_PATH=/none \\
     {PROGRAM} --system --unit=basic.target --log-target=console --log-level=info --show-status=no
 """
 OWN_CGROUP = 'mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec unshare --cgroup --uts "$@"'
