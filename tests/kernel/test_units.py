@@ -268,3 +268,24 @@ def test_the_unit_for_real_servers_can_prove_a_module(systemd_alone: Systemd) ->
     answer = systemd.namespace.call(ask)
     assert "sent 198." in answer, answer
     assert "the application saw 127.0.0.1" in answer, answer
+
+
+@pytest.mark.parametrize("boot", range(4))
+def test_the_alias_leaves_a_running_unit_running(systemd_alone: Systemd, boot: int) -> None:
+    """The outcome could depend on the order of systemd's hash tables, which differs from boot to boot."""
+    systemd, scripts = systemd_alone, SHIPPED.parent / "packaging/links/DEBIAN"
+    systemd.run("mount", "--bind", UNITS, "/usr/lib/systemd/system")
+    systemd.write(
+        f"{UNITS}/{UNIT}", "[Unit]\nBefore=keepalived.service\n[Service]\nExecStart=/bin/sleep 600\n"
+    )
+    systemd.run("systemctl", "start", UNIT)
+    pid = systemd.main_process(UNIT)["Pid"]
+
+    systemd.run(str(scripts / "postinst"), "configure")
+    systemd.run("systemctl", "daemon-reload")
+    assert systemd.run("systemctl", "is-active", UNIT, "keepalived").split() == ["active", "active"]
+    assert systemd.main_process("keepalived")["Pid"] == pid
+
+    systemd.run(str(scripts / "postrm"), "remove")
+    assert systemd.main_process(UNIT)["Pid"] == pid
+    assert not systemd.path(f"{UNITS}/keepalived.service").is_symlink()
