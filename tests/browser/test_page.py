@@ -89,7 +89,9 @@ async def test_client_addresses_are_counted(page: Page, show: Show, monkeypatch:
     """tests/kernel/test_toa.py has the real counters, of the same form."""
     counters = dict.fromkeys(INSERT_COUNTERS, 0) | {"inserted_syn": 1234, "forged": 2, "no_room": 1}
     status = {"interfaces": ["eth0"], "services": 2, "trouble": "eth1 is missing", "counters": counters}
+    problem = Problem("toa_not_inserted", "no client addresses", "", status["trouble"], "see the log")
     monkeypatch.setattr(OptionInserter, "status", lambda _: status)
+    monkeypatch.setattr(OptionInserter, "problems", lambda _: [problem])
     await show(config())
     await page.until("!document.querySelector('#client-addresses').hidden")
     shown = await text_of(page, "#client-addresses")
