@@ -8,11 +8,13 @@ and add it to the list in `daemon/`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from keepalive_py.config.model import Config
-from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
+
+if TYPE_CHECKING:
+    from keepalive_py.health.events import Event
 
 __all__ = ["Component"]
 

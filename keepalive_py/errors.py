@@ -3,6 +3,7 @@
 ```
 KeepaliveError
 ├── ConfigError      the configuration cannot be run
+├── ConflictError    another program manages what this one would
 ├── KernelError      the kernel refused a request (with errno and hint)
 ├── FeatureMissing   this host lacks something (with what it needs)
 └── WireError        a peer broke its protocol
@@ -28,6 +29,10 @@ class ConfigError(KeepaliveError):
     def __init__(self, message: str, exit_code: int = 2) -> None:
         super().__init__(message)
         self.exit_code = exit_code
+
+
+class ConflictError(KeepaliveError):
+    """Another program manages what this one would."""
 
 
 class KernelError(KeepaliveError):

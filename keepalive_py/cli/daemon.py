@@ -86,6 +86,9 @@ def act(line: CommandLine, words: Sequence[str]) -> int:
         from keepalive_py.cli.dry_run import dry_run
 
         return dry_run(line.options)
+    from keepalive_py.system import late_tls
+
+    late_tls.import_asyncio()
     from keepalive_py.cli.start import start
 
     return start(line.options, words)

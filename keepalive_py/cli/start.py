@@ -7,27 +7,33 @@ import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.version import running_on, title
 from keepalive_py.config.model import GlobalDefs
+from keepalive_py.daemon.needs import needs_balancer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
-from keepalive_py.dataplane.claims import claim_of
-from keepalive_py.dataplane.table_managers import OURS, Manager, TableManaged, find_conflicts, find_listener
+from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
 from keepalive_py.system import forked, identity, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.gc_control import gc_frozen_after
+from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
+from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
 from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
+
+if TYPE_CHECKING:
+    from keepalive_py.dataplane.table_managers import Manager
 
 __all__ = ["start"]
 
@@ -86,7 +92,7 @@ def read_and_run(options: Options, words: Sequence[str]) -> int:
     except AlreadyRunning:
         log.info("daemon is already running")
         return EXIT_OK
-    except TableManaged as error:
+    except ConflictError as error:
         log.logger.error(str(error))
         if not (options.log_console and options.foreground):
             print(f"keepalive-py: {error}", file=sys.stderr)
@@ -129,7 +135,7 @@ def enter_namespace(options: Options, ready: LoadedConfig) -> int:
 def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
     """Hold the pid files while the daemon runs. Both contain the pid of this process."""
     managers = other_managers(options, ready)
-    refuse_second_manager(managers, but=OURS)
+    refuse_second_manager(managers, but_ours=True)
     held: list[PidFile] = []
     try:
         has_checkers = ready.config is not None and ready.config.virtual_servers
@@ -145,7 +151,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
             os._exit(EXIT_OK)  # without cleanup: the daemon now owns the pid files
         write_pid(held, os.getpid())
         return run_daemon(options, ready, files)
-    except (AlreadyRunning, TableManaged):
+    except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
         log.logger.error(
@@ -178,12 +184,21 @@ def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
     )
     if not balances or ready.config is None:
         return {}
+    if not needs_balancer(ready.config, state_directory(options), options):
+        return {}
+    from keepalive_py.dataplane.claims import claim_of
+    from keepalive_py.dataplane.table_managers import find_conflicts
+
     claim = claim_of(ready.config, in_ipvs=options.dataplane != "nftables")
     return find_conflicts(claim, ready.settings.net_namespace_ipvs)
 
 
-def refuse_second_manager(managers: Mapping[Manager, str], *, but: str = "") -> None:
-    if conflicts := {manager: why for manager, why in managers.items() if manager.name != but}:
+def refuse_second_manager(managers: Mapping[Manager, str], *, but_ours: bool = False) -> None:
+    if not managers:
+        return
+    from keepalive_py.dataplane.table_managers import OURS, TableManaged
+
+    if conflicts := {each: why for each, why in managers.items() if not (but_ours and each.name == OURS)}:
         raise TableManaged(conflicts)
 
 

@@ -13,7 +13,6 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.dataplane import agent_of, choose
-from keepalive_py.dataplane.table_managers import OURS
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import namespaces
 from keepalive_py.plan.fwmarks import FwmarkSettings
@@ -53,7 +52,7 @@ def rehearse(options: Options) -> None:
         raise KeepaliveError(why)
     if name := options.namespace or ready.settings.net_namespace:
         namespaces.enter(name)
-    start.refuse_second_manager(start.other_managers(options, ready), but=OURS)
+    start.refuse_second_manager(start.other_managers(options, ready), but_ours=True)
     asyncio.run(open_dataplane(options, ready.config))
     for module in LATE_IMPORTS:
         importlib.import_module(module)

@@ -141,7 +141,7 @@ def _load(
 def language(registry: Registry) -> Language:
     """Return all blocks and keywords, with the checkers of `registry` and the extensions."""
     checks = {kind: partial(_check_keyword, registry, kind) for kind in registry}
-    extras = {name: partial(_extra_keyword, name, block) for name, block in EXTRA_BLOCKS.items()}
+    extras = {name: partial(_extra_keyword, name) for name in EXTRA_BLOCKS}
     return Language(Config, {RealServer: checks, Config: extras})
 
 
@@ -157,7 +157,8 @@ def _check_keyword(registry: Registry, kind: str) -> Keyword:
     )
 
 
-def _extra_keyword(name: str, block: Block) -> Keyword:
+def _extra_keyword(name: str) -> Keyword:
+    block = EXTRA_BLOCKS[name]()
     return Keyword(name, block, _first_line(block), repeated=True, since="ours", into=f"{EXTENSION}{name}")
 
 

@@ -1,40 +1,83 @@
 """Top-level blocks that keepalived does not have. Pure.
 
 Add a block: declare a dataclass with `keyword()` fields (see `schema/declarations.py`) and register it here.
-Its values are in `Config.extensions`, a tuple for each keyword.
-
-```python
-EXTRA_BLOCKS["bgp_announcer"] = Block(BgpAnnouncer)               # bgp_announcer { }
-EXTRA_BLOCKS["uplink"] = Block(Uplink, head=Word())               # uplink NAME { }
-```
+Its values are in `Config.extensions`, a tuple for each keyword. Its module is imported when a file has it.
 
 The main file and the side file may have them. With a `head`, its value is in `draft.head` of `on_finish`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
-from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.config.blocks.control import ControlApi, Webhook
-from keepalive_py.config.blocks.dpvs import DpvsAgent
-from keepalive_py.config.blocks.flowtable import Flowtable
-from keepalive_py.config.blocks.reconcile import Reconcile
-from keepalive_py.config.blocks.session_replication import SessionReplication
-from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.schema.value_types import Block, Word
 
 __all__ = ["EXTRA_BLOCKS"]
 
-EXTRA_BLOCKS: Final[dict[str, Block]] = {
-    "dpvs": Block(DpvsAgent),
-    "flowtable": Block(Flowtable),
-    "bgp_announcer": Block(BgpAnnouncer),
-    "control": Block(ControlApi),
-    "webhook": Block(Webhook, head=Word()),
-    "toa": Block(Toa),
-    "reconcile": Block(Reconcile),
-    "session_replication": Block(SessionReplication),
-    "cluster": Block(Cluster),
+
+def _dpvs() -> Block:
+    from keepalive_py.config.blocks.dpvs import DpvsAgent
+
+    return Block(DpvsAgent)
+
+
+def _flowtable() -> Block:
+    from keepalive_py.config.blocks.flowtable import Flowtable
+
+    return Block(Flowtable)
+
+
+def _bgp_announcer() -> Block:
+    from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+
+    return Block(BgpAnnouncer)
+
+
+def _control() -> Block:
+    from keepalive_py.config.blocks.control import ControlApi
+
+    return Block(ControlApi)
+
+
+def _webhook() -> Block:
+    from keepalive_py.config.blocks.control import Webhook
+
+    return Block(Webhook, head=Word())
+
+
+def _toa() -> Block:
+    from keepalive_py.config.blocks.toa import Toa
+
+    return Block(Toa)
+
+
+def _reconcile() -> Block:
+    from keepalive_py.config.blocks.reconcile import Reconcile
+
+    return Block(Reconcile)
+
+
+def _session_replication() -> Block:
+    from keepalive_py.config.blocks.session_replication import SessionReplication
+
+    return Block(SessionReplication)
+
+
+def _cluster() -> Block:
+    from keepalive_py.config.blocks.cluster import Cluster
+
+    return Block(Cluster)
+
+
+EXTRA_BLOCKS: Final[dict[str, Callable[[], Block]]] = {
+    "dpvs": _dpvs,
+    "flowtable": _flowtable,
+    "bgp_announcer": _bgp_announcer,
+    "control": _control,
+    "webhook": _webhook,
+    "toa": _toa,
+    "reconcile": _reconcile,
+    "session_replication": _session_replication,
+    "cluster": _cluster,
 }

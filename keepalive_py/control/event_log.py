@@ -16,20 +16,18 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.aliases.names import FORMER_KINDS
-from keepalive_py.health.events import CheckReported, Event, ServerEvent
-from keepalive_py.health.messages import event_messages
-from keepalive_py.health.messages.event_fields import fields, kind
-from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.printable import printable
 from keepalive_py.system.switch_interval import TimeSlice
 
+if TYPE_CHECKING:
+    from keepalive_py.health.events import Event
+
 MAX_ENTRIES: Final = 4096
 MAX_CHANGES: Final = 8  # for each server
-UNLOGGED_EVENTS: Final = (CheckReported,)  # only triggers a mail
 
 Json = dict[str, Any]
 
@@ -42,9 +40,9 @@ class Entry:
     def __init__(self, number: int, at: float, source: Event | Json) -> None:
         self.number = number
         self.at = at
-        self._event = source if isinstance(source, Event) else None
+        self._event = None if isinstance(source, dict) else source
         self._json = b""
-        self._fields: Json = {} if isinstance(source, Event) else {"at": round(at, 3), **source}
+        self._fields: Json = {"at": round(at, 3), **source} if isinstance(source, dict) else {}
 
     @property
     def is_rendered(self) -> bool:
@@ -52,6 +50,8 @@ class Entry:
 
     @property
     def kind(self) -> str:
+        from keepalive_py.health.messages.event_fields import kind
+
         return str(self._fields["kind"]) if self._event is None else kind(type(self._event).__name__)
 
     @property
@@ -82,6 +82,9 @@ class Entry:
 
 def render(event: Event) -> Json:
     """Return the fields of an event, with keepalived's log line as text, or one of our own."""
+    from keepalive_py.health.messages import event_messages
+    from keepalive_py.health.messages.event_fields import fields
+
     values = fields(event)
     words = [
         values["kind"].replace("_", " "),
@@ -104,9 +107,14 @@ class EventLog:
         self._added = asyncio.Event()
 
     def add(self, events: Iterable[Event]) -> None:
+        # A node that only runs VRRP has no such events.
+        from keepalive_py.health.events import CheckReported, ServerEvent
+        from keepalive_py.health.messages.event_fields import kind
+        from keepalive_py.health.messages.names import rs_name, vs_name
+
         at = self.clock()
         for event in events:
-            if isinstance(event, UNLOGGED_EVENTS):
+            if isinstance(event, CheckReported):  # only triggers a mail
                 continue
             self.counts[kind(type(event).__name__), event.reason.value] += 1
             entry = self._append(at, event)

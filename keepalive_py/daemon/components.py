@@ -1,37 +1,29 @@
-"""The components of the daemon as an ordered list. Those that not every node needs are in `features`."""
+"""The components of the daemon as an ordered list. Those that not every node needs are in
+`balancer.assembly` and `features`."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.auto_priority import AutoPriority
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
-from keepalive_py.dataplane.kernel_settings import KernelSettings
-from keepalive_py.health.events import Event
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
+from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.component import VrrpComponent, VrrpOptions
 
-__all__ = ["Components", "create_components", "needs_features"]
+if TYPE_CHECKING:
+    from keepalive_py.health.events import Event
 
-BASIC_BLOCKS: Final = frozenset({"control", "webhook"})
-BASIC_FILES: Final = (
-    "config",
-    "drains.",
-    "health.",
-    "overrides.",
-    "owned_services.",
-    "vrrp",
-)  # as they begin
+__all__ = ["Components", "create_components"]
 
 C = TypeVar("C", bound=Component)
 
@@ -68,10 +60,14 @@ class Components:
             self._add_late()
             self._add_late = None
             if self._config is not None:
-                late = Components()
-                late.add(*(each for each in self if each not in known))
+                late = self.without(known)
                 await late.prepare(self._config)
                 await late.configure(self._config)
+
+    def without(self, known: Sequence[Component]) -> Components:
+        others = Components()
+        others.add(*(each for each in self if each not in known))
+        return others
 
     async def refresh(self) -> None:
         """Get ready for `status` and `problems`."""
@@ -145,41 +141,22 @@ class Components:
 
 
 def create_components(
-    balancer: LoadBalancer,
+    event_log: EventLog,
+    launcher: Launcher,
     notifier: Notifier,
     state: StateDirectory,
     request_reload: Callable[[], None],
     vrrp_options: VrrpOptions,
 ) -> list[Component]:
     """Return the components that every node has, in the order in which they start."""
-    dataplane = balancer.writer.dataplane
-    node, settings = Node(state), KernelSettings(dataplane)
-    vrrp = VrrpComponent(
-        balancer.event_log, notifier, balancer.engine.launcher, balancer.event_checks.bfd,
-        lambda: balancer.services, settings.on_vrrp_role, vrrp_options, node,
-    )  # fmt: skip
+    node = Node(state)
+    vrrp = VrrpComponent(event_log, notifier, launcher, vrrp_options, node)
     node.holders.append(vrrp)
     return [
         node,
-        settings,
         vrrp,
-        balancer.event_checks,
-        balancer.overrides,
-        balancer.flow_expiry,
-        IgnoredSettings(balancer.running, dataplane.service_options),
         ReloadTimeFile(request_reload),
         AutoPriority(),
         # After all that cause events: its scripts and mails are the last to end.
         notifier,
     ]
-
-
-def needs_features(config: Config, state: StateDirectory) -> bool:
-    """Tell whether those of `daemon.features` may have work: in `config`, or to undo what an earlier run has
-    left."""
-    return bool(
-        config.virtual_servers
-        or config.local_address_groups
-        or config.extensions.keys() - BASIC_BLOCKS
-        or not all(name.startswith(BASIC_FILES) for name in state.names())
-    )

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.status.context import SnapshotContext
-from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
 from keepalive_py.vrrp.component import VrrpComponent
+
+if TYPE_CHECKING:
+    from keepalive_py.daemon.status.context import SnapshotContext
+    from keepalive_py.health.events import Event
 
 
 class OnDemand(Component):
@@ -43,7 +46,7 @@ class OnDemand(Component):
 class Snmp(OnDemand):
     name: ClassVar[str] = "snmp"
 
-    def __init__(self, context: SnapshotContext, options: Options) -> None:
+    def __init__(self, context: Callable[[], SnapshotContext], options: Options) -> None:
         self._context, self._options = context, options
 
     def create(self, config: Config) -> Component | None:
@@ -51,7 +54,7 @@ class Snmp(OnDemand):
             return None
         from keepalive_py.daemon.mibs.component import SnmpComponent
 
-        return SnmpComponent(self._context, self._options)
+        return SnmpComponent(self._context(), self._options)
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self.feature is not None:
@@ -63,12 +66,12 @@ class Dbus(OnDemand):
 
     name: ClassVar[str] = "dbus"
 
-    def __init__(self, context: SnapshotContext, actions: Mapping[str, Callable[[], None]]) -> None:
-        self._context, self._actions = context, actions
+    def __init__(self, components: Components, actions: Mapping[str, Callable[[], None]]) -> None:
+        self._components, self._actions = components, actions
 
     def create(self, config: Config) -> Component | None:
         if not config.global_defs.enable_dbus:
             return None
         from keepalive_py.daemon.dbus_component import DbusComponent
 
-        return DbusComponent(self._context.components.get(VrrpComponent), self._actions)
+        return DbusComponent(self._components.get(VrrpComponent), self._actions)

@@ -14,7 +14,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import signal
 import time
@@ -23,13 +22,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.known_blocks import KnownBlocks
-from keepalive_py.control.backend import Backend
+from keepalive_py.config.model import Config
+from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.service import ControlService
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components, create_components, needs_features
+from keepalive_py.daemon.balancer.late_balancer import LateBalancer
+from keepalive_py.daemon.components import Components, create_components
 from keepalive_py.daemon.late_backend import LateBackend
+from keepalive_py.daemon.needs import needs_balancer, needs_features
 from keepalive_py.daemon.on_demand import Dbus, Snmp
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
@@ -39,24 +39,16 @@ from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.status.context import SnapshotContext
-from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.stored_data import StoredData
-from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.daemon.upgrade_requests import UpgradeRequests
-from keepalive_py.dataplane import AUTO, agent_of, choose
-from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.dataplane.ipvs import IpvsDataplane
-from keepalive_py.errors import FeatureMissing, KeepaliveError
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import Launch
 from keepalive_py.notify.security import account
-from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.probing import Engine
 from keepalive_py.probing.ring import open_ring
-from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
@@ -67,8 +59,14 @@ from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.vrrp.component import VrrpOptions
 
 if TYPE_CHECKING:
+    from keepalive_py.control.backend import Backend
+    from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
     from keepalive_py.daemon.control_backend import ControlBackend
+    from keepalive_py.daemon.status.context import SnapshotContext
     from keepalive_py.daemon.status.dump_files import DumpFiles
+    from keepalive_py.daemon.table_claim import TableClaim
+    from keepalive_py.dataplane.interface import Dataplane
+    from keepalive_py.probing.subscriptions import OnVerdict, Probes
 
 __all__ = ["DaemonRuntime"]
 
@@ -85,7 +83,8 @@ DBUS_METHODS: Final = {
 class DaemonRuntime:
     """One run of the daemon, from the first configuration to the exit status."""
 
-    balancer: LoadBalancer  # these exist after `build`
+    engine: Engine  # these exist after `build`
+    late_balancer: LateBalancer
     components: Components
     reloader: Reloader
 
@@ -105,7 +104,8 @@ class DaemonRuntime:
         self.upgrades = UpgradeRequests(self.stopping)
         self.claim: TableClaim | None = None
         self.tasks: list[asyncio.Task[None]] = []
-        self.context: SnapshotContext | None = None  # after `build`
+        self.event_log = EventLog()
+        self.is_built = False
         self.dump_files: DumpFiles | None = None  # after the first dump
 
     async def run(self) -> int:
@@ -138,30 +138,19 @@ class DaemonRuntime:
     # ------------------------------------------------------------ parts
 
     async def build(self) -> None:
-        """Open the dataplane and create the parts of the daemon. Raises KeepaliveError, OSError."""
-        log.logger.debug("Initializing ipvs")
-        dataplane, engine = await self.open_dataplane(), self.create_engine()
-        if dataplane.name in ("ipvs", "nftables") and self.options.serve_checkers:
-            self.claim = TableClaim(self.running.config.global_defs.net_namespace_ipvs, dataplane.name)
-            await self.claim.start(self.running.config)
+        """Create the parts of the daemon. Raises KeepaliveError, OSError if the dataplane does not open."""
+        engine = self.engine = self.create_engine()
         engine.attach(asyncio.get_running_loop())
         components = self.components = Components()
-        balancer = self.balancer = LoadBalancer(
-            self.running,
-            dataplane,
-            engine,
-            components.on_events,
-            reconcile_interval=self.options.reconcile_interval,
-            state=self.state,
-            create_probes=self.create_probes,
-            log_each_check=self.options.log_detail > 0,
-        )
+        balancer = self.late_balancer = LateBalancer(
+            self.running, components, self.history, self.needs_balancer, self.create_balancer,
+            self.add_balancer,
+        )  # fmt: skip
         watch = ConfigWatch(self.reload_requested.set, enabled=self.options.watch)
         self.reloader = Reloader(
-            self.options, self.running, balancer, components, self.history, watch, self.load_config,
-            self.credentials, self.systemd, self.reload_requested, self.paths.reload_flag,
+            self.options, self.running, balancer, self.event_log, components, self.history, watch,
+            self.load_config, self.credentials, self.systemd, self.reload_requested, self.paths.reload_flag,
         )  # fmt: skip
-        self.reloader.claim = self.claim
         notifier = Notifier(self.create_launcher(engine), account, log.warning, time.time)
         vrrp_options = VrrpOptions(
             self.state,
@@ -171,24 +160,70 @@ class DaemonRuntime:
             self.options.log_detail > 0,
         )
         self.requests = ConfigRequests(self.reloader)
-        backend = cast(Backend, LateBackend(balancer.event_log, lambda: self.backend))
+        backend = cast("Backend", LateBackend(self.event_log, lambda: self.backend, balancer.require))
         control = ControlService(
             backend, self.paths.control, log.warning, log.internal_error, self.options.control_group
         )
         handlers = self.signal_handlers()
-        context = SnapshotContext(balancer, components, self.started_at)
         components.add(
-            *create_components(balancer, notifier, self.state, self.reload_requested.set, vrrp_options),
-            BalancerProblems(balancer, self.reloader),
-            Snmp(context, self.options),
-            Dbus(context, {name: handlers[number] for name, number in DBUS_METHODS.items()}),
+            *create_components(
+                self.event_log, engine.launcher, notifier, self.state, self.reload_requested.set, vrrp_options
+            ),
+            Snmp(self.context, self.options),
+            Dbus(components, {name: handlers[number] for name, number in DBUS_METHODS.items()}),
             watch,
             StoredData(self.state, self.paths.control),
             # Last: webhooks report what the others do, and at a stop the API is the first to go.
             control,
         )
-        components.add_late(self.add_features, lambda config: needs_features(config, self.state))
-        self.context = context
+        await balancer.build()
+        self.is_built = True
+
+    @property
+    def balancer(self) -> LoadBalancer:
+        """For the parts that exist only with it."""
+        assert self.late_balancer.present is not None
+        return self.late_balancer.present
+
+    def needs_balancer(self, config: Config) -> bool:
+        return needs_balancer(config, self.state, self.options)
+
+    async def create_balancer(self) -> LoadBalancer:
+        from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+        from keepalive_py.daemon.table_claim import TableClaim
+
+        log.logger.debug("Initializing ipvs")
+        dataplane = await self.open_dataplane()
+        if dataplane.name in ("ipvs", "nftables") and self.options.serve_checkers:
+            self.claim = TableClaim(self.running.config.global_defs.net_namespace_ipvs, dataplane.name)
+            await self.claim.start(self.running.config)
+        return LoadBalancer(
+            self.running,
+            dataplane,
+            self.engine,
+            self.components.on_events,
+            reconcile_interval=self.options.reconcile_interval,
+            state=self.state,
+            create_probes=self.create_probes,
+            log_each_check=self.options.log_detail > 0,
+            event_log=self.event_log,
+        )
+
+    def add_balancer(self, balancer: LoadBalancer) -> None:
+        from keepalive_py.daemon.balancer.assembly import add_components
+
+        self.reloader.claim = self.claim
+        add_components(self.components, balancer, self.reloader)
+        self.components.add_late(self.add_features, lambda config: needs_features(config, self.state))
+
+    def context(self) -> SnapshotContext:
+        from keepalive_py.daemon.status.context import SnapshotContext
+
+        return SnapshotContext(self.balancer, self.components, self.started_at)
+
+    async def require_context(self) -> SnapshotContext:
+        await self.late_balancer.require()
+        return self.context()
 
     def add_features(self) -> None:
         from keepalive_py.daemon.features import add_features
@@ -201,32 +236,20 @@ class DaemonRuntime:
 
         backend = ControlBackend(self.balancer, self.components, self.requests, self.started_at)
         backend.config_source = config_source(self.options)
-        backend.webhooks = self.components.get(ControlService).webhooks.status
+        backend.webhooks = self.components.get(ControlService).status
         return backend
 
     async def wait_turn(self) -> None:
         """Return when no other node of the cluster is upgraded."""
-        if cluster_of(self.running.config.extensions) is not None:
+        if "cluster" in self.running.config.extensions:
             from keepalive_py.cluster.component import ClusterComponent
 
             await self.components.get(ClusterComponent).wait_turn()
 
     async def open_dataplane(self) -> Dataplane:
-        config, name = self.running.config, self.options.dataplane
-        if name == AUTO and not self.options.serve_checkers:  # for the sync daemon, which only IPVS has
-            with contextlib.suppress(FeatureMissing):
-                ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
-                await ipvs.open()
-                return ipvs
-            name = "memory"
-        return await choose(
-            name,
-            namespace=config.global_defs.net_namespace_ipvs,
-            warn=log.warning if config.virtual_servers else log.logger.debug,
-            agent=agent_of(config),
-            marks=FwmarkSettings.of(config.global_defs),
-            state=self.state,
-        )
+        from keepalive_py.daemon.balancer.assembly import open_dataplane
+
+        return await open_dataplane(self.running.config, self.options, self.state)
 
     def create_engine(self) -> Engine:
         return Engine(
@@ -237,6 +260,8 @@ class DaemonRuntime:
         )
 
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+        from keepalive_py.probing.subscriptions import Probes
+
         return Probes(engine, REGISTRY, on_verdict)
 
     def create_launcher(self, engine: Engine) -> Launch:
@@ -272,17 +297,19 @@ class DaemonRuntime:
             self.stopping.set()
 
     def dump(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
-        if self.context is not None:  # otherwise the daemon is still starting
+        if self.is_built:  # otherwise the daemon is still starting
             from keepalive_py.daemon.status.dump_files import DumpFiles
 
-            self.dump_files = self.dump_files or DumpFiles(self.context, self.paths)
+            self.dump_files = self.dump_files or DumpFiles(
+                self.running, self.components, self.require_context, self.paths, self.started_at
+            )
             self.dump_files.start(write)
 
     async def notify_watchdog(self) -> None:
         """Tell systemd that the event loop and the table writer work."""
         interval = self.systemd.watchdog_interval
         while interval:
-            if self.balancer.table_task.is_running:
+            if self.late_balancer.is_working:
                 self.systemd.alive()
             await asyncio.sleep(interval)
 
@@ -299,18 +326,21 @@ class DaemonRuntime:
             self.systemd.stopping()
         log.info("Stopping")
         await cancel_and_wait(self.tasks)
+        balancer = await self.late_balancer.settle()
         await self.components.release(keep_table=keep_table)
-        self.components.on_events(await self.balancer.stop(keep_table=keep_table))
+        if balancer is not None:
+            self.components.on_events(await balancer.stop(keep_table=keep_table))
         await self.components.close(keep_table=keep_table)
-        if not keep_table:
+        if balancer is not None and not keep_table:
             with log.guard("the list of our services"):
                 self.history.clear_owned()
         with log.guard("the shutdown script"):
             await self.run_boundary_script("shutdown")
         if self.dump_files is not None:
             await self.dump_files.wait_written()
-        await self.balancer.engine.close()
-        await self.balancer.writer.dataplane.close()
+        await self.engine.close()
+        if balancer is not None:
+            await balancer.writer.dataplane.close()
         if self.claim is not None:
             self.claim.close()
 
@@ -319,7 +349,7 @@ class DaemonRuntime:
         script, timeout = settings.shutdown_script, settings.shutdown_script_timeout
         if title == "startup":
             script, timeout = settings.startup_script, settings.startup_script_timeout
-        await run_boundary_script(self.balancer.engine, title, script, timeout)
+        await run_boundary_script(self.engine, title, script, timeout)
 
     def start_task(self, work: Coroutine[Any, Any, None], name: str) -> None:
         self.tasks.append(asyncio.get_running_loop().create_task(work, name=name))

@@ -6,10 +6,9 @@ import asyncio
 import os
 import shlex
 from collections.abc import Iterator
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload import generations
 from keepalive_py.dataclasses import asdict, dataclass
@@ -17,6 +16,9 @@ from keepalive_py.problem import Problem
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import unreadable_files
+
+if TYPE_CHECKING:
+    from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 
 __all__ = ["Owner", "StoredData", "owner_of"]
 
@@ -47,8 +49,8 @@ class StoredData(Component):
         self._announcer_directory = ""
 
     async def configure(self, config: Config) -> None:
-        block = next(iter(config.extensions.get("bgp_announcer", ())), None)
-        if isinstance(block, BgpAnnouncer) and block.state_directory != self._announcer_directory:
+        block = cast("BgpAnnouncer | None", next(iter(config.extensions.get("bgp_announcer", ())), None))
+        if block is not None and block.state_directory != self._announcer_directory:
             self._announcer_directory = block.state_directory
             await asyncio.to_thread(self._save_owner, StateDirectory(block.state_directory))
 

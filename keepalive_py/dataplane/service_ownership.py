@@ -36,7 +36,11 @@ def keys_of(*configs: Config, marks: FwmarkAllocation = NO_MARKS) -> list[Servic
 
 
 def remember_owned(directory: StateDirectory, keys: Iterable[ServiceKey]) -> None:
-    directory.save(FILE, {"services": [_as_json(key) for key in keys]})
+    """Without services there is no file, and the next start need not look at the table."""
+    if services := [_as_json(key) for key in keys]:
+        directory.save(FILE, {"services": services})
+    else:
+        directory.remove(FILE.name)
 
 
 def owned_before(directory: StateDirectory) -> list[ServiceKey]:

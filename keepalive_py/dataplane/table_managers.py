@@ -16,17 +16,17 @@ import contextlib
 import os
 import re
 import socket
-import struct
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.claims import EVERYTHING, Claim
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
 from keepalive_py.sessions.proc import parse_keys
 from keepalive_py.system import identity
+from keepalive_py.system.listeners import find_listener, is_trusted, trusted_peer
 
 __all__ = [
     "KEEPALIVED",
@@ -36,7 +36,6 @@ __all__ = [
     "TableManaged",
     "TableMark",
     "find_conflicts",
-    "find_listener",
     "find_managers",
     "processes",
     "read_process",
@@ -47,7 +46,7 @@ OURS: Final = "keepalive-py"
 OTHERS: Final = frozenset({"ldirectord", "lvsd", "surealived", "seesaw_ncc"})
 MARK: Final = "\0keepalive_py/ipvs"
 ANSWER_TIMEOUT: Final = 10.0  # s
-CREDENTIALS: Final = struct.Struct("3i")  # struct ucred: pid, uid, gid
+
 NETLINK_GENERIC: Final = "16"  # linux/netlink.h
 LIBNL_PID_MASK: Final = 0x3FFFFF
 VRRP_ONLY: Final = re.compile(r"--vrrp|-[a-zA-Z]*P[a-zA-Z]*")  # keepalived(8)
@@ -64,7 +63,7 @@ class Manager:
         return f"{self.name} (pid {self.pid})" if self.pid else f"{self.name} (in another container)"
 
 
-class TableManaged(KeepaliveError):
+class TableManaged(ConflictError):
     """Other programs manage what this daemon would. The message tells the operator how to change that."""
 
     def __init__(self, conflicts: Mapping[Manager, str]) -> None:
@@ -101,7 +100,7 @@ class TableMark:
         """Close the connections of other users at once: a full queue would hide the mark."""
         with contextlib.suppress(OSError):
             client = self._socket.accept()[0]
-            if _trusted_peer(client) is None:
+            if trusted_peer(client) is None:
                 client.close()
                 return
             task = asyncio.get_running_loop().create_task(self._answer(client), name="claim")
@@ -240,29 +239,7 @@ def read_process(pid: int) -> Process | None:
     except OSError:
         return None
     status = {key: value.split() for key, _, value in (line.partition(":") for line in text.splitlines())}
-    if status["State"][0] == "T" or not _is_trusted(int(status["Uid"][1])):
+    if status["State"][0] == "T" or not is_trusted(int(status["Uid"][1])):
         return None
     inner = int(status.get("NSpid", [str(pid)])[-1])  # from Linux 4.1 on
     return Process(names.pop(), pid, int(status["PPid"][0]), inner, tuple(words[1:-1]))
-
-
-def find_listener(name: str) -> int | None:
-    """Return the pid of the trusted process that listens on a Unix socket; 0 if it is not visible here."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
-        client.settimeout(1.0)
-        try:
-            client.connect(name)
-        except OSError:
-            return None
-        return _trusted_peer(client)
-
-
-def _trusted_peer(connection: socket.socket) -> int | None:
-    pid, user, _group = CREDENTIALS.unpack(
-        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-    )
-    return pid if _is_trusted(user) else None
-
-
-def _is_trusted(user: int) -> bool:
-    return user in (0, os.geteuid())

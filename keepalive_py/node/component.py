@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import TYPE_CHECKING, cast
 
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressHolder, AddressState, HeldAddress
@@ -14,6 +14,9 @@ from keepalive_py.node.drains import Drains
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
+
+if TYPE_CHECKING:
+    from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 
 __all__ = ["Node"]
 
@@ -32,9 +35,8 @@ class Node(Component):
         self.on_change: Callable[[], None] = lambda: None
 
     async def prepare(self, config: Config) -> None:
-        blocks = config.extensions.get("bgp_announcer", ())
-        directories = (block.state_directory for block in blocks if isinstance(block, BgpAnnouncer))
-        await self.drains.load(next(directories, ""))
+        blocks = cast("tuple[BgpAnnouncer, ...]", config.extensions.get("bgp_announcer", ()))
+        await self.drains.load(blocks[0].state_directory if blocks else "")
 
     async def close(self, *, keep_table: bool) -> None:
         await self.drains.close()

@@ -5,23 +5,26 @@ from __future__ import annotations
 import time
 import traceback
 from collections.abc import Callable, Hashable, Mapping
-from typing import Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
-from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
-from keepalive_py.probing.packets.half_open import HalfOpenSockets
-from keepalive_py.probing.packets.pings import Pings
 from keepalive_py.probing.reactor import MAX_EVENTS, Loop, Reactor
 from keepalive_py.probing.ring import Ring
-from keepalive_py.probing.sockets import SockAddr
 from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system.log import LogOnce
+
+if TYPE_CHECKING:
+    from keepalive_py.probing.calculator import Calculator
+    from keepalive_py.probing.packets.half_open import HalfOpenSockets
+    from keepalive_py.probing.packets.pings import Pings
+    from keepalive_py.probing.sockets import SockAddr
 
 __all__ = ["Engine", "OnError"]
 
@@ -75,10 +78,7 @@ class Engine:
     ) -> None:
         self.clock = clock
         self.reactor = Reactor(clock, ring)
-        self.pings = Pings(self.reactor)
-        self.half_open = HalfOpenSockets(self.reactor)
         self.launcher = Launcher(self.reactor, resolve)
-        self.calculator = Calculator(self.reactor)
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self._registry = registry
@@ -88,6 +88,24 @@ class Engine:
         self._share = share
         self._shared_jobs: dict[object, Job] = {}
         self._subscriptions: set[Subscription] = set()
+
+    @cached_property
+    def pings(self) -> Pings:
+        from keepalive_py.probing.packets.pings import Pings
+
+        return Pings(self.reactor)
+
+    @cached_property
+    def half_open(self) -> HalfOpenSockets:
+        from keepalive_py.probing.packets.half_open import HalfOpenSockets
+
+        return HalfOpenSockets(self.reactor)
+
+    @cached_property
+    def calculator(self) -> Calculator:
+        from keepalive_py.probing.calculator import Calculator
+
+        return Calculator(self.reactor)
 
     def attach(self, loop: Loop) -> None:
         """Run in `loop` from now on."""
@@ -99,9 +117,8 @@ class Engine:
         for subscription in list(self._subscriptions):
             self.remove(subscription)
         await self.launcher.close(self.run_once)
-        self.pings.close()
-        self.half_open.close()
-        self.calculator.close()
+        for name in vars(self).keys() & {"pings", "half_open", "calculator"}:
+            getattr(self, name).close()
         self.reactor.close()
 
     # Subscriptions.

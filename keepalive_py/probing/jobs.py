@@ -5,15 +5,24 @@ from __future__ import annotations
 import resource
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
-from keepalive_py.probing.probe import ProbeContext, ProbeRun
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, TICK
 from keepalive_py.probing.statistics import Statistics
+
+if TYPE_CHECKING:
+    from keepalive_py.probing.probe import ProbeContext
+
+    class Scheduler(ProbeContext, Protocol):
+        """The engine, as jobs use it."""
+
+        def on_due(self, job: Job, now: float) -> None: ...
+        def on_finished(self, job: Job, verdict: Verdict) -> None: ...
+
 
 __all__ = ["Job", "Limits", "Report", "StartQueue", "Subscription"]
 
@@ -49,13 +58,6 @@ class Subscription:
         return not self.suspended and self.due <= started + TICK_TOLERANCE + early * self.delay
 
 
-class Scheduler(ProbeContext, Protocol):
-    """The engine, as jobs use it."""
-
-    def on_due(self, job: Job, now: float) -> None: ...
-    def on_finished(self, job: Job, verdict: Verdict) -> None: ...
-
-
 class Job:
     """A probe that is repeated for its subscriptions. The wheel holds it until it is due.
 
@@ -88,6 +90,8 @@ class Job:
             self.arguments = (config, checker.memory(config))
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
         self.subscriptions: list[Subscription] = []
+        from keepalive_py.probing.probe import ProbeRun  # an engine that only runs scripts needs no probes
+
         self.probe_run = ProbeRun(scheduler, self.on_finished)
         self.running = False
         self.queued = False

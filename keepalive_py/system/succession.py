@@ -63,6 +63,11 @@ def obstacle() -> str:
     return "the installed version cannot continue VRRP and BFD without a gap: restart the daemon instead"
 
 
+def is_waiting(name: str) -> bool:
+    """Tell whether `find` may have something under this name."""
+    return VARIABLE.format(name) in os.environ
+
+
 def find(name: str) -> Predecessor | None:
     """Return what the previous program has left under this name. The second call returns None."""
     try:

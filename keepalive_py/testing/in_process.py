@@ -118,6 +118,9 @@ class InProcessDaemon(DaemonRuntime):
         announcer.open_listener = self.environment.network.listener
         self.components.add(EventRecorder(self.environment))
 
+    def needs_balancer(self, config: Config) -> bool:
+        return True
+
     async def open_dataplane(self) -> Dataplane:
         return self.environment.dataplane
 

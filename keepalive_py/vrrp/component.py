@@ -6,15 +6,12 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from keepalive_py.bfd.component import BfdChecks
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import dataclass, replace
-from keepalive_py.health.events import Event
-from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
@@ -34,6 +31,11 @@ from keepalive_py.vrrp.routers.saved import match_saved
 from keepalive_py.vrrp.settings import build_settings
 from keepalive_py.vrrp.supervisor import Supervisor
 from keepalive_py.vrrp.trackers.all_trackers import AllTrackers
+
+if TYPE_CHECKING:
+    from keepalive_py.bfd.component import BfdChecks
+    from keepalive_py.health.events import Event
+    from keepalive_py.health.service_state import ServiceState
 
 __all__ = ["VrrpComponent"]
 
@@ -58,8 +60,6 @@ class VrrpOptions:
 
 
 class VrrpComponent(Component):
-    """`on_role` is called for each change between master and not master: the IPVS sync daemon follows."""
-
     name: ClassVar[str] = "vrrp"
 
     def __init__(
@@ -67,9 +67,6 @@ class VrrpComponent(Component):
         event_log: EventLog,
         notifier: Notifier,
         launcher: Launcher,
-        bfd: BfdChecks,
-        services: Callable[[], Iterable[ServiceState]],
-        on_role: OnRole,
         options: VrrpOptions,
         node: Node,
     ) -> None:
@@ -77,8 +74,8 @@ class VrrpComponent(Component):
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier, log.warning)
-        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, bfd, services, self._send_values)
-        self._on_role = on_role
+        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, self._send_values)
+        self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
         self._worker: Supervisor | None = None
         self._launcher = launcher
@@ -92,6 +89,16 @@ class VrrpComponent(Component):
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
+
+    def connect(
+        self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]], on_role: OnRole
+    ) -> None:
+        """Work with the load balancer from now on. `on_role` is called for the present masters, and for each
+        change between master and not master: the IPVS sync daemon follows."""
+        self._trackers.connect(bfd, services)
+        self._on_role = on_role
+        for name in self._masters:
+            on_role(name, True)
 
     @property
     def is_active(self) -> bool:

@@ -18,12 +18,12 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction, LogFunction
 from keepalive_py.system import entropy
 from keepalive_py.system.switch_interval import short_switch_interval
 
 if TYPE_CHECKING:
+    from keepalive_py.control.backend import Backend
     from keepalive_py.control.http.server import Server
 
 BACKLOG: Final = 128  # clients that wait until the socket is served

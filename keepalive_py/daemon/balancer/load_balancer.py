@@ -74,6 +74,7 @@ class LoadBalancer:
         state: StateDirectory,
         create_probes: Callable[[Engine, OnVerdict], Probes],
         log_each_check: bool = False,
+        event_log: EventLog | None = None,
     ) -> None:
         self.running = running
         self.log_each_check = log_each_check  # at a start and reload; otherwise one line for all
@@ -82,7 +83,7 @@ class LoadBalancer:
         self.services: list[ServiceState] = []  # in the order of the configuration
         self.index: dict[ServiceState, int] = {}
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
-        self.event_log = EventLog()
+        self.event_log = event_log or EventLog()
         self.probes = create_probes(engine, self.on_check_result)
         self.event_checks = EventChecks(self.on_event_result)
         self.overrides = OverrideStore(state, self.event_log, self.on_override)

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from keepalive_py.config.model import Config, RealServer
-from keepalive_py.dataplane.table_managers import find_listener
 from keepalive_py.health.lifecycle import Recall
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.health.takeover import continue_from_table
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import Table
+from keepalive_py.system.listeners import find_listener
 
 __all__ = ["announced_takeover", "is_takeover", "recall_from"]
 

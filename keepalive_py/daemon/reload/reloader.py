@@ -6,13 +6,13 @@ import asyncio
 import os
 import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.control.event_log import EventLog
+from keepalive_py.daemon.balancer.late_balancer import LateBalancer
 from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
@@ -25,15 +25,17 @@ from keepalive_py.daemon.reload.reload_checks import (
     removal_limit_exceeded,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.dataclasses import dataclass, replace
-from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
-from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.system import log, log_setup
 from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.systemd import ServiceNotifier
+
+if TYPE_CHECKING:
+    from keepalive_py.daemon.table_claim import TableClaim
+    from keepalive_py.dataplane.writer import TableWriter
+    from keepalive_py.plan.steps import Step
 
 __all__ = ["MAX_SHOWN", "RejectedReload", "Reloader"]
 
@@ -73,7 +75,8 @@ class Reloader:
         self,
         options: Options,
         running: RunningConfig,
-        balancer: LoadBalancer,
+        balancer: LateBalancer,
+        event_log: EventLog,
         components: Components,
         history: ConfigHistory,
         watch: ConfigWatch,
@@ -97,7 +100,8 @@ class Reloader:
         self.pools_changed = asyncio.Event()  # the files of the registered servers
         self.refused_pools: dict[str, str] = {}  # with the reason
         self.claim: TableClaim | None = None
-        self._busy = asyncio.Lock()
+        self._busy = balancer.lock
+        self._event_log = event_log
         self._balancer = balancer
         self._components = components
         self._watch = watch
@@ -149,7 +153,7 @@ class Reloader:
     def _review_pools(self) -> None:
         """A saved generation has the pools of its time, and a refused pool may fit now."""
         loaded = self.running.loaded
-        if (loaded.generation or self.refused_pools) and cluster_of(self.running.config.extensions):
+        if (loaded.generation or self.refused_pools) and "cluster" in self.running.config.extensions:
             self.pools_changed.set()
 
     async def _serve_pools(self) -> None:
@@ -176,21 +180,20 @@ class Reloader:
         if loaded is not None:
             await self._log_changes(loaded)
             await self.activate(loaded)
-            await self.history.save(loaded, self.applied_at, self._balancer.desired.fwmarks)
+            await self._save(loaded)
 
     # ------------------------------------------------------------ start
 
     async def start(self) -> None:
         """Apply the first configuration. Raises KeepaliveError, OSError if the dataplane does not answer."""
-        config = self.running.config
-        self._balancer.writer.mirror.owned.update(dict.fromkeys(self.history.read_owned()))
-        await self._balancer.table_task.adopt(config.global_defs)
-        await self._components.prepare(config)
         await self._balancer.start()
-        await self._components.configure(config)
         self._report_running()
         self._watch.start(self.running.loaded)
-        await self.history.save(self.running.loaded, self.applied_at, self._balancer.desired.fwmarks)
+        await self._save(self.running.loaded)
+
+    async def _save(self, loaded: LoadedConfig) -> None:
+        balancer = self._balancer.present
+        await self.history.save(loaded, self.applied_at, balancer.desired.fwmarks if balancer else None)
 
     # ------------------------------------------------------------ reload
 
@@ -202,7 +205,13 @@ class Reloader:
         if why := self.rejection_reason(loaded):
             log.log_diagnostics(loaded.errors)
             self._reject(loaded, why)
-        elif self.claim and loaded.config and (why := await self.claim.obstacle(loaded.config)):
+        elif (
+            loaded.config
+            and (why := await self._balancer.prepare(loaded.config))
+            or self.claim
+            and loaded.config
+            and (why := await self.claim.obstacle(loaded.config))
+        ):
             self._reject(loaded, why)
         elif pending := await self._find_pending(loaded):
             self._reject(loaded, f"{pending}: apply it with `keepalive-ctl reload --confirm`", pending)
@@ -250,28 +259,29 @@ class Reloader:
         log.logger.error(f"{text}, the running configuration stays: {why}", kind=kind)
         self.rejected = RejectedReload.create(loaded, why, pending)
         self._systemd.ready(f"{text.lower()}: {why}")
-        self._balancer.event_log.record(kind, f"{text}: {why}", reason="configuration")
+        self._event_log.record(kind, f"{text}: {why}", reason="configuration")
 
     async def _apply(self, loaded: LoadedConfig) -> None:
         previous, applied_before = self.running.loaded, self.applied_at
-        known_errors = set(self._balancer.writer.step_error_log.logged)
+        writer = self._balancer.present.writer if self._balancer.present else None
+        known_errors = _refused_steps(writer)
         self.verified = None
         await self._log_changes(loaded)
         await self.activate(loaded)
-        errors = self._balancer.writer.step_error_log.logged.keys() - known_errors
+        errors = _refused_steps(writer) - known_errors
         if self.options.rollback and errors:
             step, number = min(errors, key=_services_first)
             why = f"{step}: {os.strerror(number)}"
             await self.activate(previous)
             self.applied_at = applied_before
             self._reject(loaded, f"the kernel refused a step, all of it is undone: {why}")
-            await self.history.save(previous, self.applied_at, self._balancer.desired.fwmarks)
+            await self._save(previous)
             return
-        self.verified = await _verify_table(self._balancer.writer) if self.options.rollback else None
+        self.verified = await _verify_table(writer) if writer and self.options.rollback else None
         self.rejected, self.confirmed = None, ""
-        await self.history.save(loaded, self.applied_at, self._balancer.desired.fwmarks)
+        await self._save(loaded)
         log.info("Reload complete")
-        self._balancer.event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
+        self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
 
     async def _log_changes(self, loaded: LoadedConfig) -> None:
         previous, config = self.running.config, loaded.config
@@ -280,7 +290,8 @@ class Reloader:
             changes = await asyncio.to_thread(diff, previous, config)
         self.changes = _log_changes(changes)
         # Before the table changes: if this process is killed meanwhile, the next one must know all of them.
-        await self.history.save_owned(previous, config, fwmarks=self._balancer.desired.fwmarks)
+        if self._balancer.present is not None:
+            await self.history.save_owned(previous, config, fwmarks=self._balancer.present.desired.fwmarks)
 
     async def activate(self, loaded: LoadedConfig) -> None:
         """Make `loaded` the running configuration. Returns when the table is as desired, or was refused."""
@@ -294,7 +305,7 @@ class Reloader:
             await self.claim.follow(config)
         self.applied_at = time.time()
         await self._components.configure(config)
-        await self._balancer.event_log.write_down()
+        await self._event_log.write_down()
         self._report_running()
 
     def _report_running(self) -> None:
@@ -314,8 +325,14 @@ class Reloader:
         self._systemd.ready(self.running.summary() + instead)
 
 
+def _refused_steps(writer: TableWriter | None) -> set[tuple[Step, int]]:
+    return set(writer.step_error_log.logged) if writer else set()
+
+
 def _services_first(error: tuple[Step, int]) -> tuple[bool, str]:
     """Sort a refused service before its real servers, which are refused because of it."""
+    from keepalive_py.plan.steps import AddService, EditService
+
     step = error[0]
     return not isinstance(step, (AddService, EditService)), str(step)
 

@@ -10,30 +10,54 @@ import asyncio
 import json
 import os
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from keepalive_py.aliases import fields as aliases
+from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.paths import Paths
+from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
-from keepalive_py.daemon.status.context import SnapshotContext
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.vrrp.component import VrrpComponent
 from keepalive_py.vrrp.dumps import State
 
+if TYPE_CHECKING:
+    from keepalive_py.daemon.status.context import SnapshotContext
+
 __all__ = ["DumpFiles"]
 
 
 class DumpFiles:
-    def __init__(self, context: SnapshotContext, paths: Paths) -> None:
-        self.context = context
+    """`context` starts the load balancer, if the node has not needed it so far."""
+
+    def __init__(
+        self,
+        running: RunningConfig,
+        components: Components,
+        context: Callable[[], Awaitable[SnapshotContext]],
+        paths: Paths,
+        started_at: float = 0.0,
+    ) -> None:
+        self._running = running
+        self._components = components
+        self._context = context
+        self._started_at = started_at
         self.paths = paths
         self._tasks: set[asyncio.Future[None]] = set()
 
     def start(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
         """Start one of the following methods."""
-        task = asyncio.ensure_future(write(self))
+        task = asyncio.ensure_future(self._run(write))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+    async def _run(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
+        try:
+            await write(self)
+        except (KeepaliveError, OSError) as error:
+            log.warning(f"The dump of the virtual servers is not written: {error}")
 
     async def wait_written(self) -> None:
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -49,7 +73,8 @@ class DumpFiles:
             await self._write(self.paths.vrrp_data, lambda: dump.join_lines(head, data_lines(state)))
         await self._write(self.paths.parent_data, self._parent_data)
         log.info(f"Printing checker data for process({pid}) on signal")
-        await self._write(self.paths.check_data, self._check_data)
+        context = await self._context() if self._running.config.virtual_servers else None
+        await self._write(self.paths.check_data, lambda: self._check_data(context))
 
     async def statistics(self, *, clears_vrrp: bool = False) -> None:
         from keepalive_py.vrrp.dumps.statistics import statistics_text as vrrp_text
@@ -59,12 +84,13 @@ class DumpFiles:
             await self._write(
                 self.paths.vrrp_statistics, lambda: vrrp_text(state.dump.status.instances.values())
             )
-        await self.context.components.refresh()
+        context = await self._context()
+        await self._components.refresh()
         from keepalive_py.daemon.status.snapshot import numbers, statistics_text
 
         await self._write(
             self.paths.statistics,
-            lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context))),
+            lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(context))),
         )
 
     async def as_json(self) -> None:
@@ -73,12 +99,13 @@ class DumpFiles:
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
         if state := await self._read_vrrp():
             await self._write(self.paths.vrrp_json, lambda: json.dumps(json_document(state), indent=2) + "\n")
-        await self.context.components.refresh()
+        context = await self._context()
+        await self._components.refresh()
         from keepalive_py.daemon.status.snapshot import snapshot
 
         await self._write(
             self.paths.check_json,
-            lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(self.context)), indent=2) + "\n",
+            lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(context)), indent=2) + "\n",
         )
 
     async def log_vrrp(self) -> None:
@@ -90,8 +117,8 @@ class DumpFiles:
                 log.info(line)
 
     async def _read_vrrp(self, *, clears_statistics: bool = False) -> State | None:
-        vrrp = self.context.components.get(VrrpComponent)
-        return await vrrp.read_dump(self.context.config, clears_statistics=clears_statistics)
+        vrrp = self._components.get(VrrpComponent)
+        return await vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
 
     async def _write(self, path: str, render: Callable[[], str]) -> None:
         try:
@@ -100,11 +127,12 @@ class DumpFiles:
             log.warning(f"Can't open dump file {path} ({error.errno}: {error.strerror})")
 
     def _parent_data(self) -> str:
-        return dump.parent_data(self.context.config, dump.process_status(self.context.started_at))
+        return dump.parent_data(self._running.config, dump.process_status(self._started_at))
 
-    def _check_data(self) -> str:
+    def _check_data(self, context: SnapshotContext | None) -> str:
+        if context is None:
+            return dump.check_data(self._running.config, ())
         from keepalive_py.daemon.status.snapshot import virtual_server
 
-        services = self.context.balancer.services
-        rows = ((service, virtual_server(service, self.context)) for service in services)
-        return dump.check_data(self.context.config, rows)
+        rows = ((service, virtual_server(service, context)) for service in context.balancer.services)
+        return dump.check_data(context.config, rows)

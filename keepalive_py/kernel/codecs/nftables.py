@@ -17,7 +17,6 @@ Standards: linux/netfilter/nf_tables.h, nfnetlink.h. Integers in attributes are 
 
 from __future__ import annotations
 
-import hashlib
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address
@@ -75,6 +74,8 @@ DIGIT = {Family.INET: "4", Family.INET6: "6"}
 def pool_name(addresses: Sequence[Address], family: Family) -> str:
     """Return the name of a pool. It depends only on the addresses, so a restarted daemon finds the pool
     again."""
+    import hashlib  # loads OpenSSL, and VRRP needs this module too
+
     digest = hashlib.sha256(b"".join(address.packed for address in addresses)).hexdigest()
     return f"pool{DIGIT[family]}_{digest[:16]}"
 

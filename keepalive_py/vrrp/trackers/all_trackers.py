@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from keepalive_py.bfd.component import BfdChecks
-from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.health.service_state import ServiceState
+from keepalive_py.config.model import Config, TrackFile, VirtualServer
 from keepalive_py.health.verdict import Passed, Unknown, Verdict
 from keepalive_py.probing.children import Launcher
 from keepalive_py.system import log
-from keepalive_py.track_file import Watch
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 from keepalive_py.vrrp.trackers.processes import ProcessTrackers
 from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
+
+if TYPE_CHECKING:
+    from keepalive_py.bfd.component import BfdChecks
+    from keepalive_py.health.service_state import ServiceState
+    from keepalive_py.track_file import Watch
 
 __all__ = ["AllTrackers", "names_of"]
 
@@ -29,27 +31,21 @@ OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
 class AllTrackers:
     """`values` has the latest results; `on_values` gets the new ones."""
 
-    def __init__(
-        self,
-        loop: Any,
-        launcher: Launcher,
-        bfd: BfdChecks,
-        services: Callable[[], Iterable[ServiceState]],
-        on_values: OnValues,
-    ) -> None:
+    def __init__(self, loop: Any, launcher: Launcher, on_values: OnValues) -> None:
         self.values: dict[TrackedObject, int] = {}
         self._on_values = on_values
-        self._services = services
+        self._services: Callable[[], Iterable[ServiceState]] = tuple
         self._tracked_services: frozenset[str] = frozenset()
         self._unchecked: dict[str, float] = {}  # services with an inherited result, and until when it counts
-        self._bfd = bfd
+        self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(launcher, lambda name, value: self._set("script", name, value))
         self._processes = ProcessTrackers(lambda name, value: self._set("process", name, value))
-        self._files = Watch(
-            lambda name, value: self._set("file", name, value),
-            lambda name, text: log.warning(f"track_file {name}: {text}"),
-        )
-        self._files.attach(loop)
+        self._loop = loop
+        self._files: Watch | None = None  # from the first tracked file on
+
+    def connect(self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]]) -> None:
+        """Get the results of the load balancer. A configuration with BFD or virtual servers comes later."""
+        self._bfd, self._services = bfd, services
         bfd.on_session = self._on_session
 
     def configure(
@@ -68,18 +64,30 @@ class AllTrackers:
             _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
         )
         self._unchecked.update(dict.fromkeys(_of_kind(before, "service"), time.monotonic() + MAX_CHECK_WAIT))
-        files = _select(config.track_files, names, "file")
+        self._watch_files(_select(config.track_files, names, "file"))
+        for kind, name in names:
+            verdict = self._bfd.speaker.verdict(name) if kind == "bfd" and self._bfd else None
+            if verdict is not None:
+                self._on_session(name, verdict)
+        self._tracked_services = frozenset(name for kind, name in names if kind == "service")
+        self.evaluate_services()
+
+    def _watch_files(self, files: Mapping[str, TrackFile]) -> None:
+        if self._files is None:
+            if not files:
+                return
+            from keepalive_py.track_file import Watch
+
+            self._files = Watch(
+                lambda name, value: self._set("file", name, value),
+                lambda name, text: log.warning(f"track_file {name}: {text}"),
+            )
+            self._files.attach(self._loop)
         self._files.apply(files)
         for name in files:
             value = self._files.value(name)
             if value is not None:
                 self._set("file", name, value)
-        for kind, name in names:
-            verdict = self._bfd.speaker.verdict(name) if kind == "bfd" else None
-            if verdict is not None:
-                self._on_session(name, verdict)
-        self._tracked_services = frozenset(name for kind, name in names if kind == "service")
-        self.evaluate_services()
 
     def evaluate_services(self) -> None:
         """Update the virtual servers that are a condition of mastership. One name may stand for several."""
@@ -107,7 +115,8 @@ class AllTrackers:
     def close(self) -> None:
         self._scripts.configure({})
         self._processes.configure({})
-        self._files.close()
+        if self._files is not None:
+            self._files.close()
 
     def _on_session(self, name: str, verdict: Verdict) -> None:
         if not isinstance(verdict, Unknown):

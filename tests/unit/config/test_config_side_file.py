@@ -137,7 +137,7 @@ class Gauge:
 
 @pytest.fixture
 def gauge(monkeypatch):
-    monkeypatch.setitem(extensions.EXTRA_BLOCKS, "gauge", Block(Gauge, head=Word()))
+    monkeypatch.setitem(extensions.EXTRA_BLOCKS, "gauge", lambda: Block(Gauge, head=Word()))
 
 
 @pytest.mark.usefixtures("gauge")

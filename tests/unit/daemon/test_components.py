@@ -10,7 +10,8 @@ from daemon_rig import REFUSED, Start, virtual_server
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.daemon.components import Components, needs_features
+from keepalive_py.daemon.components import Components
+from keepalive_py.daemon.needs import needs_features
 from keepalive_py.health.events import Event, ServerDown
 from keepalive_py.system.state_directory import StateDirectory
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 from daemon_rig import Rig, Start, virtual_server
 
@@ -56,8 +57,12 @@ def context_of(rig: Rig) -> SnapshotContext:
     return SnapshotContext(rig.balancer, rig.components)
 
 
+def dump_files(rig, names):
+    return DumpFiles(rig.balancer.running, rig.components, AsyncMock(return_value=context_of(rig)), names)
+
+
 def check_data(rig: Rig) -> str:
-    return DumpFiles(context_of(rig), paths(Options(), GlobalDefs()))._check_data()
+    return dump_files(rig, paths(Options(), GlobalDefs()))._check_data(context_of(rig))
 
 
 async def test_the_outline_is_keepalived_s(start: Start) -> None:
@@ -133,7 +138,7 @@ async def test_the_files(start: Start, tmp_path: Path) -> None:
     rig = await start(virtual_server(A, B))
     await rig.fails(A)
     names = paths(Options(dump_dir=str(tmp_path)), rig.balancer.running.config.global_defs)
-    files = DumpFiles(context_of(rig), names)
+    files = dump_files(rig, names)
     await files.data()
     await files.statistics()
     await files.as_json()
@@ -150,6 +155,6 @@ async def test_the_files(start: Start, tmp_path: Path) -> None:
 async def test_a_dump_that_cannot_be_written_is_said(start: Start) -> None:
     rig = await start(virtual_server(A))
     names = paths(Options(dump_dir="/nonexistent"), rig.balancer.running.config.global_defs)
-    await DumpFiles(context_of(rig), names).data()
+    await dump_files(rig, names).data()
     said = [line for line in rig.lines if "Can't open dump file /nonexistent/keepalived_check.data" in line]
     assert len(said) == 1

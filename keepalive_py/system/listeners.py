@@ -1,0 +1,34 @@
+"""Who is at the other end of a Unix socket. Only root and the user of this process are trusted."""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from typing import Final
+
+__all__ = ["find_listener", "is_trusted", "trusted_peer"]
+
+CREDENTIALS: Final = struct.Struct("3i")  # struct ucred: pid, uid, gid
+
+
+def find_listener(name: str) -> int | None:
+    """Return the pid of the trusted process that listens on a Unix socket; 0 if it is not visible here."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.settimeout(1.0)
+        try:
+            client.connect(name)
+        except OSError:
+            return None
+        return trusted_peer(client)
+
+
+def trusted_peer(connection: socket.socket) -> int | None:
+    pid, user, _group = CREDENTIALS.unpack(
+        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+    )
+    return pid if is_trusted(user) else None
+
+
+def is_trusted(user: int) -> bool:
+    return user in (0, os.geteuid())
