@@ -16,7 +16,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, TextIO, cast
 
 from keepalive_py.config.language.diagnostics import Diagnostic
-from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.printable import printable
 from keepalive_py.sources.files import FileSystem
 
@@ -87,6 +86,8 @@ def write_document(text: str) -> None:
 
 def print_diagnostics(diagnostics: Iterable[Diagnostic], out: TextIO) -> None:
     """Print each diagnostic with its source line and a caret, in colour on a terminal."""
+    from keepalive_py.config.tools.render import SourceLines, render_text
+
     lines = SourceLines(FileSystem())
     color = out.isatty() and "NO_COLOR" not in os.environ
     for diagnostic in diagnostics:

@@ -75,7 +75,8 @@ def read_and_run(options: Options, words: Sequence[str]) -> int:
     )
     log.info(f"Configuration file {options.template or options.config_file}")
     options = with_absolute_paths(options)
-    gc.freeze()  # a collection of the modules would be a twentieth of the start
+    gc.collect()  # each dataclass with slots leaves its first class behind
+    gc.freeze()
     with gc_frozen_after():
         ready = load_at_start(options)
     if ready.instead_of is not None:
@@ -245,5 +246,6 @@ async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths)
     gc.disable()  # until the end of the start, which freezes the modules
     from keepalive_py.daemon.runtime import DaemonRuntime  # after the fork: VRRP does not need it
 
+    gc.collect()
     gc.freeze()
     return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over()).run()

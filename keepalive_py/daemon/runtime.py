@@ -192,6 +192,7 @@ class DaemonRuntime:
         from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
         from keepalive_py.daemon.table_claim import TableClaim
 
+        log.logger.use_structlog()
         log.logger.debug("Initializing ipvs")
         dataplane = await self.open_dataplane()
         if dataplane.name in ("ipvs", "nftables") and self.options.serve_checkers:

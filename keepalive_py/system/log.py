@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import errno
 import math
+import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
-
-import structlog
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.health.verdict import Reason
@@ -26,10 +26,64 @@ OWN_CODE = "own-keyword"
 NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 REPEAT_INTERVAL: Final = 60.0  # s after which the same problem is logged again
 
-logger = structlog.get_logger()
 LEVELS: Final = {Severity.NOTE: "info", Severity.WARNING: "warning", Severity.ERROR: "error"}
+INFO, DEBUG = 20, 10  # the numbers of the logging module
 MAX_SUBJECTS: Final = 1000  # of each LogOnce
 internal_errors: Counter[str] = Counter()  # since the start, by part of the program
+
+Output = Callable[[str, str, dict[str, object]], None]  # level, text, fields
+
+
+class Logger:
+    """structlog's logger, with a method for each level.
+
+    structlog takes 1.2 MB, and only a node with a load balancer imports it. Until then a line goes straight
+    to the function that is structlog's last processor afterwards."""
+
+    def __init__(self) -> None:
+        self._output: Output | None = None
+        self._is_detailed = False
+        self._structlog: Any = None
+
+    def send_to(self, output: Output, *, is_detailed: bool) -> None:
+        """`is_detailed` includes the level `debug`."""
+        self._output, self._is_detailed = output, is_detailed
+        if "structlog" in sys.modules:
+            self._configure_structlog()
+
+    def use_structlog(self) -> None:
+        if self._structlog is None:
+            self._configure_structlog()
+
+    def _configure_structlog(self) -> None:
+        import structlog
+
+        def finish(_logger: object, level: str, fields: Mapping[str, object]) -> NoReturn:
+            self._write(level, **fields)
+            raise structlog.DropEvent
+
+        if self._output is not None:
+            structlog.configure(
+                processors=[finish],
+                wrapper_class=structlog.make_filtering_bound_logger(DEBUG if self._is_detailed else INFO),
+                logger_factory=structlog.ReturnLoggerFactory(),
+                cache_logger_on_first_use=False,
+            )
+        self._structlog = structlog.get_logger()
+
+    def _write(self, level: str, /, event: object = "", **fields: object) -> None:
+        if self._output is not None and (level != "debug" or self._is_detailed):
+            self._output(level, str(event), fields)
+
+    def __getattr__(self, level: str) -> Any:
+        if self._structlog is None:
+            if self._output is not None and level in ("debug", "info", "warning", "error"):
+                return partial(self._write, level)
+            self.use_structlog()
+        return getattr(self._structlog, level)
+
+
+logger = Logger()
 
 
 class LogOnce:

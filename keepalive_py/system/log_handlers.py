@@ -16,7 +16,6 @@ import socket
 import stat
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from typing import Protocol
 
 from keepalive_py.aliases import fields as aliases
@@ -44,6 +43,8 @@ class LogLine:
     sender: tuple[str, int] | None = None  # see `identity.SENDER`
 
     def as_json(self) -> str:
+        from datetime import UTC, datetime  # the text form needs none
+
         when = datetime.fromtimestamp(self.time, UTC).isoformat(timespec="microseconds")
         line = {"time": when, "level": self.level, "message": self.text, **aliases.log_fields(self.fields)}
         return json.dumps(line, default=str, ensure_ascii=False)

@@ -8,31 +8,25 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
-import structlog
-
+from keepalive_py.system import log
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.log_handlers import Console, LogFile, LogHandler, LogLine, Syslog, is_journal
 from keepalive_py.system.options import Options
 
-INFO, DEBUG = 20, 10  # the numbers of the logging module
-
 
 class LogRouter:
-    """The last processor of structlog: passes each line to every handler."""
+    """Passes each line to every handler."""
 
     def __init__(self) -> None:
         self.handlers: list[LogHandler] = []
 
-    def __call__(self, _logger: object, level: str, fields: Mapping[str, object]) -> str:
-        rest = dict(fields)
-        text = str(rest.pop("event", ""))  # structlog's name for the text
+    def __call__(self, level: str, text: str, rest: dict[str, object]) -> None:
         sender = rest.pop(SENDER, None)
         line = LogLine(time.time(), level, text, rest, sender if isinstance(sender, tuple) else None)
         for handler in self.handlers:
             handler.write(line)
-        raise structlog.DropEvent
 
     def replace(self, handlers: Iterable[LogHandler]) -> None:
         self.close()
@@ -54,13 +48,7 @@ OUTPUTS = LogRouter()
 
 def configure(options: Options, ident: str, stderr: int = 2) -> None:
     """Set the log outputs of the command line. Raises OSError if a log file cannot be opened."""
-    level = DEBUG if options.log_detail else INFO
-    structlog.configure(
-        processors=[OUTPUTS],
-        wrapper_class=structlog.make_filtering_bound_logger(level),
-        logger_factory=structlog.ReturnLoggerFactory(),
-        cache_logger_on_first_use=False,
-    )
+    log.logger.send_to(OUTPUTS, is_detailed=bool(options.log_detail))
     OUTPUTS.replace(handlers_for(options, ident, stderr))
 
 

@@ -24,8 +24,6 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-import structlog
-
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import forked, identity, log
@@ -292,21 +290,10 @@ async def _serve(serve: Serve, end: socket.socket) -> None:
     messages: asyncio.Queue[Any] = asyncio.Queue()
     channel = Channel(messages.put_nowait, lambda: messages.put_nowait(None))
     await channel.open(end)
-    _send_log_to(channel)
+    log.logger.send_to(lambda *line: channel.send(LogRecord(*line)), is_detailed=True)
     try:
         await serve(channel, messages)
     except Exception as error:
         log.internal_error("a worker", error)
     channel.close()
     await channel.wait_closed()
-
-
-def _send_log_to(channel: Channel) -> None:
-    def forward(_logger: object, level: str, fields: Mapping[str, object]) -> str:
-        rest = dict(fields)
-        channel.send(LogRecord(level, str(rest.pop("event", "")), rest))
-        raise structlog.DropEvent
-
-    structlog.configure(
-        processors=[forward], logger_factory=structlog.ReturnLoggerFactory(), cache_logger_on_first_use=False
-    )
