@@ -14,7 +14,7 @@ def run() -> None:
     gc.disable()  # the daemon enables it when it has read its configuration (`system/gc_control.py`)
     from keepalive_py.cli.daemon import main
 
-    status = main()
+    status = main(is_whole_program=True)
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError):
             if stream is not None:

@@ -20,21 +20,22 @@ from keepalive_py.cli.version import version_text
 EXIT_OK, EXIT_FATAL, EXIT_SOFTWARE, EXIT_MEMORY = 0, 1, 70, 204
 
 
-def main(words: Sequence[str] | None = None) -> int:
+def main(words: Sequence[str] | None = None, *, is_whole_program: bool = False) -> int:
+    """`is_whole_program`: the process has no threads, and ends with this function."""
     if words is None:
         is_genhash = os.path.basename(sys.argv[0]) == "genhash"
         words = ["--genhash", *sys.argv[1:]] if is_genhash else sys.argv[1:]
     with safe_output():
-        return status_of(words)
+        return status_of(words, is_whole_program)
 
 
-def status_of(words: Sequence[str]) -> int:
+def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
     """Run the command line and turn every exception into a message and an exit status."""
     try:
         line = command_line.parse(words)
         for remark in line.remarks:
             print(remark, file=sys.stderr)
-        status = act(line, words)
+        status = act(line, words, is_whole_program)
         if sys.stdout is not None:
             sys.stdout.flush()  # an error at the end of the interpreter could not be reported
         return status
@@ -59,7 +60,7 @@ def status_of(words: Sequence[str]) -> int:
         return EXIT_SOFTWARE
 
 
-def act(line: CommandLine, words: Sequence[str]) -> int:
+def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False) -> int:
     """Perform the action. Each one imports only what it needs: the daemon takes longer to import than `-t` to
     run."""
     if line.action == "help":
@@ -86,12 +87,14 @@ def act(line: CommandLine, words: Sequence[str]) -> int:
         from keepalive_py.cli.dry_run import dry_run
 
         return dry_run(line.options)
-    from keepalive_py.system import late_tls
+    starter = None
+    if is_whole_program:
+        from keepalive_py.cli.first_steps import first_steps
 
-    late_tls.import_asyncio()
+        starter = first_steps(line.options)
     from keepalive_py.cli.start import start
 
-    return start(line.options, words)
+    return start(line.options, words, starter)
 
 
 def is_upgrade_check(words: Sequence[str]) -> bool:

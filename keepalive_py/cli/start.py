@@ -23,6 +23,7 @@ from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
 from keepalive_py.system import forked, identity, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
+from keepalive_py.system.background import Starter, leave_starter
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
@@ -30,7 +31,6 @@ from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
-from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 if TYPE_CHECKING:
     from keepalive_py.dataplane.table_managers import Manager
@@ -40,14 +40,15 @@ __all__ = ["start"]
 EXIT_OK, EXIT_FATAL, EXIT_PERMISSION, EXIT_TABLE_MANAGED, EXIT_SOFTWARE = 0, 1, 4, 69, 70
 
 
-def start(options: Options, words: Sequence[str]) -> int:
-    """Read the configuration and run the daemon."""
+def start(options: Options, words: Sequence[str], starter: Starter | None = None) -> int:
+    """Read the configuration and run the daemon. `starter` is the result of `first_steps`."""
     process.fill_standard_descriptors()
     if not open_logs(options, GlobalDefs()):
         return EXIT_FATAL
     try:
-        return read_and_run(options, words)
+        return read_and_run(options, words, starter)
     finally:
+        forked.dismiss()
         log_setup.OUTPUTS.close()
 
 
@@ -66,7 +67,7 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
     return True
 
 
-def read_and_run(options: Options, words: Sequence[str]) -> int:
+def read_and_run(options: Options, words: Sequence[str], starter: Starter | None) -> int:
     log.info(f"Starting {title()}")
     log.info(running_on())
     log.info(
@@ -89,7 +90,7 @@ def read_and_run(options: Options, words: Sequence[str]) -> int:
     for remark in ready.remarks:
         log.warning(remark)
     try:
-        return enter_namespace(options, ready)
+        return enter_namespace(options, ready, starter)
     except AlreadyRunning:
         log.info("daemon is already running")
         return EXIT_OK
@@ -122,7 +123,7 @@ def reject(options: Options, ready: LoadedConfig) -> int:
     return status
 
 
-def enter_namespace(options: Options, ready: LoadedConfig) -> int:
+def enter_namespace(options: Options, ready: LoadedConfig, starter: Starter | None) -> int:
     name = options.namespace or ready.settings.net_namespace
     if name:
         try:
@@ -130,10 +131,10 @@ def enter_namespace(options: Options, ready: LoadedConfig) -> int:
         except OSError as error:
             log.logger.error(f"Unable to set network namespace {name} - exiting: {error.strerror}")
             return EXIT_FATAL
-    return lock_and_run(options, ready, paths(options, ready.settings))
+    return lock_and_run(options, ready, paths(options, ready.settings), starter)
 
 
-def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
+def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: Starter | None) -> int:
     """Hold the pid files while the daemon runs. Both contain the pid of this process."""
     managers = other_managers(options, ready)
     refuse_second_manager(managers, but_ours=True)
@@ -147,10 +148,11 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths) -> int:
         if upgrade.taken_over():
             if not options.foreground:
                 os.chdir("/")
-        elif not options.foreground and (daemon := process.into_background()):
-            write_pid(held, daemon)
-            os._exit(EXIT_OK)  # without cleanup: the daemon now owns the pid files
+        elif not options.foreground:
+            starter = starter or leave_starter()
         write_pid(held, os.getpid())
+        if starter is not None:
+            starter.detach()
         return run_daemon(options, ready, files)
     except (AlreadyRunning, ConflictError):
         raise
@@ -223,8 +225,10 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
     process.allow_core_files(options, log.warning)
     process.raise_descriptor_limit(log.warning)
     process.apply_scheduling(ready.settings, log.warning)
-    if ready.config is not None and ready.config.vrrp_instances and not ready.config.virtual_servers:
-        forked.prepare(VRRP_MODULE, identity.FORKED_VRRP)  # with virtual servers it would keep them for ever
+    if ready.config is not None and ready.config.vrrp_instances:
+        forked.confirm(options.namespace or ready.settings.net_namespace or "")
+    else:
+        forked.dismiss()
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
             status = runner.run(run_until_stopped(options, ready, files))
@@ -244,7 +248,7 @@ async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths)
 
         return await RealServer(options, ready, ServiceNotifier.take_over()).run()
     gc.disable()  # until the end of the start, which freezes the modules
-    from keepalive_py.daemon.runtime import DaemonRuntime  # after the fork: VRRP does not need it
+    from keepalive_py.daemon.runtime import DaemonRuntime  # while the VRRP process imports its own
 
     gc.collect()
     gc.freeze()

@@ -23,6 +23,7 @@ EXIT_REFUSED: Final = 2  # every release takes this as a refusal, and logs the l
 LATE_IMPORTS: Final = (
     "keepalive_py.control.http.server",
     "keepalive_py.daemon.runtime",
+    "keepalive_py.daemon.balancer.assembly",
     "keepalive_py.daemon.features",
     "keepalive_py.daemon.control_backend",
     "keepalive_py.daemon.status.dump_files",

@@ -8,15 +8,15 @@ another program may add the same address after it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import Final
 
 from keepalive_py.net import Address, parse_address
 from keepalive_py.system import stored_files
+from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
 FILE: Final = Format("announcer.json", 2)
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 
 InterfacesByAddress = Mapping[Address, frozenset[str]]
 
@@ -26,7 +26,7 @@ class Ownership:
     with "" the record is lost at the end of the process."""
 
     def __init__(self, directory: str, file: str = FILE.name) -> None:
-        self.path = Path(directory) / file if directory else None
+        self.path = f"{directory}/{file}" if directory else None
         self._directory, self._file = directory, FILE.named(file)
         self.places: dict[Address, frozenset[str]] = {}
 
@@ -70,6 +70,6 @@ def _parse(record: Json) -> list[tuple[Address, frozenset[str]]]:
 
 def boot_id() -> str:
     try:
-        return BOOT_ID.read_text().strip()
+        return read_setting(BOOT_ID)
     except OSError:
         return ""

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import errno
 import os
-from pathlib import Path
 from typing import Final
 
 from keepalive_py.checkers.operations import ProbeFailed
 from keepalive_py.health.verdict import Reason
+from keepalive_py.system.atomic_write import read_setting
 
 PEER_ERRORS: Final = {
     errno.ECONNREFUSED: Reason.REFUSED,
@@ -41,7 +41,7 @@ LOCAL_ERRORS: Final = {
     errno.EADDRINUSE: Reason.LOCAL_ADDRESS,
     errno.ENODEV: Reason.LOCAL_ADDRESS,
 }
-CONNTRACK_DIRECTORY: Final = Path("/proc/sys/net/netfilter")
+CONNTRACK_DIRECTORY: Final = "/proc/sys/net/netfilter"
 CONNTRACK_FULL: Final = "no connection in time, and conntrack is full: raise net.netfilter.nf_conntrack_max"
 
 
@@ -67,10 +67,10 @@ def classify_errno(number: int, step: str) -> ProbeFailed | LocalProbeError:
     return ProbeFailed(reason, os.strerror(number))
 
 
-def is_conntrack_full(directory: Path = CONNTRACK_DIRECTORY) -> bool:
+def is_conntrack_full(directory: str = CONNTRACK_DIRECTORY) -> bool:
     """Return False also where connections are not tracked or the limit cannot be read."""
     try:
-        count, limit = (int((directory / f"nf_conntrack_{name}").read_text()) for name in ("count", "max"))
+        count, limit = (int(read_setting(f"{directory}/nf_conntrack_{name}")) for name in ("count", "max"))
     except (OSError, ValueError):
         return False
     return 0 < limit <= count

@@ -50,12 +50,15 @@ class ProbeContext(Protocol):
     """What all probes share: the engine."""
 
     reactor: Reactor
-    pings: Pings
-    half_open: HalfOpenSockets
     launcher: Launcher
-    calculator: Calculator
     ssl_files: SslFiles | None
 
+    @property
+    def pings(self) -> Pings: ...
+    @property
+    def half_open(self) -> HalfOpenSockets: ...
+    @property
+    def calculator(self) -> Calculator: ...
     def report_bug(self, error: Exception) -> None: ...
 
 

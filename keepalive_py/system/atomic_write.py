@@ -26,6 +26,7 @@ __all__ = [
     "open_for_writing",
     "open_null",
     "others_can_write",
+    "read_setting",
     "write_atomic",
     "write_setting",
 ]
@@ -89,6 +90,12 @@ def append_text(path: str) -> TextIO:
     """Open a text file for appending. Raises ForeignFile, OSError."""
     descriptor = open_for_writing(path, os.O_APPEND | os.O_CREAT, 0o666)
     return os.fdopen(descriptor, "a", encoding="utf-8", errors="backslashreplace")
+
+
+def read_setting(path: str) -> str:
+    """Return the text of a file in /proc or /sys, without the end of its line. Raises OSError."""
+    with open(path, "rb") as file:
+        return os.fsdecode(file.read()).strip()
 
 
 def write_setting(path: str, text: str) -> None:

@@ -1,7 +1,7 @@
 """A worker that is a fork of the main process, and so shares the interpreter and its modules with it.
 
-The fork happens before the main process has threads or an event loop. The child waits until `take` gives it
-its descriptors, and ends if the main process does not need it.
+The fork happens before the main process has threads, an event loop or a configuration. The child imports its
+module after `confirm`, runs after `take`, and ends if the main process does not need it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import fcntl
 import gc
 import importlib
 import os
+import resource
 import signal
 import socket
 import struct
@@ -19,13 +20,16 @@ import traceback
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from keepalive_py.system import identity
+from keepalive_py.kernel import namespaces
+from keepalive_py.system import identity, upgrade
 from keepalive_py.system.atomic_write import open_null
-from keepalive_py.system.subprocesses import tool_environment
+from keepalive_py.system.subprocesses import reset_signals, tool_environment
 
-__all__ = ["Forked", "prepare", "take"]
+__all__ = ["Forked", "confirm", "dismiss", "prepare", "take"]
 
 MAX_DESCRIPTORS: Final = 8
+SETTINGS: Final = struct.Struct("II")  # umask, and the length of the namespace's name, which follows
+LIMITS: Final = (resource.RLIMIT_NOFILE, resource.RLIMIT_CORE)
 NUMBERS: Final = struct.Struct(f"{MAX_DESCRIPTORS}i")  # that the descriptors have in the main process
 
 _waiting: dict[str, tuple[Forked, socket.socket]] = {}  # by module
@@ -52,7 +56,7 @@ class Forked:
         return self._status
 
 
-def prepare(module: str, name: str) -> None:
+def prepare(module: str, name: str, *, has_stderr: bool = True) -> None:
     """Fork the process that runs `main` of a module, in place of `python -m`. If that fails, `take` returns
     None. `name` is its command line, unless the program was started as keepalived."""
     with contextlib.suppress(OSError):
@@ -61,8 +65,30 @@ def prepare(module: str, name: str) -> None:
         with theirs:
             pid = os.fork()
             if pid == 0:
-                _run(theirs, module, name)
+                _run(theirs, module, name, has_stderr)
         _waiting[module] = Forked(pid), ours
+
+
+def confirm(namespace: str) -> None:
+    """Let the waiting processes follow this one: its umask, its limits, and `namespace` unless that is ""."""
+    os.umask(umask := os.umask(0o777))
+    name = os.fsencode(namespace)
+    try:
+        for process, end in _waiting.values():
+            for limit in LIMITS:
+                resource.prlimit(process.pid, limit, resource.getrlimit(limit))
+            end.sendall(SETTINGS.pack(umask, len(name)) + name)
+    except OSError:
+        dismiss()
+
+
+def dismiss() -> None:
+    """End the processes that wait."""
+    while _waiting:
+        process, end = _waiting.popitem()[1]
+        end.close()
+        process.kill()
+        process.wait()
 
 
 def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket] | None:
@@ -82,7 +108,7 @@ def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket
     return process, end
 
 
-def _run(end: socket.socket, module: str, name: str) -> NoReturn:
+def _run(end: socket.socket, module: str, name: str, has_stderr: bool) -> NoReturn:
     """Become what `subprocesses.start_python` starts. Never return into the code of the main process."""
     status = 1
     try:
@@ -92,19 +118,22 @@ def _run(end: socket.socket, module: str, name: str) -> NoReturn:
         environment, words = tool_environment(), identity.command_line()
         os.environ.clear()
         os.environ.update(environment)
-        if not words:
-            with contextlib.suppress(OSError):
-                identity.set_command_line([name])
+        with contextlib.suppress(OSError):
+            identity.set_command_line(words or [name])
         null = open_null()
-        os.dup2(null, 0)
-        os.dup2(null, 1)
-        for number in map(int, os.listdir("/proc/self/fd")):  # such as the locks of the pid files
+        for number in (0, 1) if has_stderr else (0, 1, 2):
+            os.dup2(null, number)
+        for number in map(int, os.listdir("/proc/self/fd")):  # such as those of an upgrade
             if number > 2 and number != end.fileno():
                 with contextlib.suppress(OSError):
                     os.close(number)
+        reset_signals(keep=upgrade.IGNORED_SIGNALS)
+        if not _follow_settings(end):
+            os._exit(0)
         main = importlib.import_module(module).main
         channel = _receive_descriptors(end)
         sys.argv = [name, *words, str(channel)]
+        gc.collect()
         gc.freeze()
         gc.enable()
         status = 0 if channel is None else main()
@@ -112,6 +141,18 @@ def _run(end: socket.socket, module: str, name: str) -> NoReturn:
         traceback.print_exc()
     finally:
         os._exit(status)
+
+
+def _follow_settings(end: socket.socket) -> bool:
+    """Return False if the main process has ended."""
+    content = end.recv(SETTINGS.size, socket.MSG_WAITALL)
+    if not content:
+        return False
+    umask, length = SETTINGS.unpack(content)
+    os.umask(umask)
+    if length:
+        namespaces.enter(os.fsdecode(end.recv(length, socket.MSG_WAITALL)))
+    return True
 
 
 def _receive_descriptors(end: socket.socket) -> int | None:

@@ -14,7 +14,6 @@ import contextlib
 import fcntl
 import os
 import struct
-from pathlib import Path
 
 from keepalive_py.system.atomic_write import open_for_writing
 
@@ -38,7 +37,7 @@ class PidFile:
         """Lock `path`, and create it and its directory if missing. Raises AlreadyRunning, OSError."""
         self.path = path
         self.lock_path = f"{path}.lock"
-        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
         self.lock = lock(self.lock_path)
         try:
             self.descriptor = open_pid_file(path)

@@ -11,11 +11,14 @@ import fcntl
 import os
 import resource
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
-from keepalive_py.config.model import GlobalDefs
 from keepalive_py.system import identity
 from keepalive_py.system.atomic_write import open_null, write_setting
 from keepalive_py.system.options import Options
+
+if TYPE_CHECKING:
+    from keepalive_py.config.model import GlobalDefs
 
 DEFAULT_UMASK = 0o177
 LOCK_CURRENT_AND_FUTURE = 1 | 2  # MCL_CURRENT | MCL_FUTURE
@@ -35,21 +38,6 @@ def fill_standard_descriptors() -> None:
             os.fstat(descriptor)
         except OSError:
             open_null()  # gets the lowest free descriptor
-
-
-def into_background() -> int:
-    """Fork as keepalived does. Return 0 in the daemon, and its pid in the parent, which exits."""
-    child = os.fork()
-    if child:
-        return child
-    os.setsid()
-    os.chdir("/")
-    null = open_null()
-    for descriptor in (0, 1, 2):
-        os.dup2(null, descriptor)
-    if null > 2:
-        os.close(null)
-    return 0
 
 
 def set_umask(options: Options, settings: GlobalDefs) -> None:

@@ -16,7 +16,6 @@ import subprocess
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 __all__ = [
@@ -24,7 +23,7 @@ __all__ = [
     "start_python", "tool_environment",
 ]  # fmt: skip
 
-PACKAGE_PARENT: Final = str(Path(__file__).resolve().parents[2])  # also without an installation
+PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"  # also without an installation
 MAX_OUTPUT: Final = 1 << 24  # bytes of each stream
 KILL_TIMEOUT: Final = 1.0  # seconds; a process in an uninterruptible system call does not end
 

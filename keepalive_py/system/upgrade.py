@@ -12,7 +12,6 @@ import contextlib
 import os
 import signal
 import sys
-from pathlib import Path
 from typing import Final, NoReturn
 
 from keepalive_py.errors import KeepaliveError
@@ -43,6 +42,11 @@ def _working_directory() -> str:
 DIRECTORY: Final = _working_directory()  # a daemon in the background changes to `/` later
 
 
+def is_taking_over() -> bool:
+    """Return what `taken_over` is going to return."""
+    return os.environ.get(PID_VARIABLE, "") == str(os.getpid())
+
+
 def taken_over() -> bool:
     """Return whether this program replaced that of a running daemon. The second call returns False."""
     return os.environ.pop(PID_VARIABLE, "") == str(os.getpid())
@@ -54,9 +58,11 @@ def command() -> list[str]:
     The program of packaging/keepalived.c has the interpreter inside. Its file may be the real keepalived now.
     """
     with contextlib.suppress(OSError):
-        program = Path(os.readlink("/proc/self/exe").removesuffix(" (deleted)"))
-        if program.name == KEEPALIVED and b"keepalive_py.__main__" in program.read_bytes():
-            return [str(program), *sys.argv[1:]]
+        program = os.readlink("/proc/self/exe").removesuffix(" (deleted)")
+        if os.path.basename(program) == KEEPALIVED:
+            with open(program, "rb") as file:
+                if b"keepalive_py.__main__" in file.read():
+                    return [program, *sys.argv[1:]]
     return [sys.executable, *sys.orig_argv[1:]]
 
 

@@ -6,10 +6,10 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from keepalive_py.system import log, subprocesses
+from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.vrrp import messages
 
 __all__ = ["MainWatch", "SpareNotifier"]
@@ -25,7 +25,7 @@ def parent_time() -> int:
     """Return the processor time of the main thread of the parent in clock ticks, or 0 (proc_pid_stat(5))."""
     parent = os.getppid()
     try:
-        fields = Path(f"/proc/{parent}/task/{parent}/stat").read_bytes().rpartition(b")")[2].split()
+        fields = read_setting(f"/proc/{parent}/task/{parent}/stat").rpartition(")")[2].split()
     except OSError:
         return 0
     return int(fields[11]) + int(fields[12])

@@ -242,7 +242,8 @@ def test_the_withdraw_unit_removes_the_address_of_a_daemon_that_is_gone(
 
     systemd.namespace.run(announce())
     assert ownership.path is not None
-    systemd.write(f"/var/lib/keepalive_py/{ownership.path.name}", ownership.path.read_text())
+    record = Path(ownership.path)
+    systemd.write(f"/var/lib/keepalive_py/{record.name}", record.read_text())
     assert "192.0.2.10" in systemd.run("ip", "address", "show", "dev", "kavip")
     install(systemd, "withdraw.service", (EXAMPLES / "keepalive-py-withdraw.service").read_text())
     systemd.run("systemctl", "start", "withdraw.service")

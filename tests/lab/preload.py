@@ -114,7 +114,7 @@ def run_daemon(argv: list[str], network: int, log: int, status: int) -> None:
     sys.argv = argv
     code = 70
     try:
-        answer = main()
+        answer = main(is_whole_program=True)
         code = 0 if answer is None else int(answer)
     except SystemExit as leave:
         code = leave.code if isinstance(leave.code, int) else int(leave.code is not None)

@@ -15,7 +15,6 @@ import os
 import socket
 import stat
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from keepalive_py.control.http.errors import ErrorFunction, LogFunction
@@ -156,7 +155,7 @@ async def load(module: str) -> None:
 def listen(path: str) -> socket.socket:
     """Return a listening socket to which only the owner can connect. Create its directory if it is missing.
     Raises OSError, also if another daemon listens there."""
-    make_directory(Path(path).parent)
+    make_directory(os.path.dirname(os.path.abspath(path)))
     remove_stale(path)
     channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
     before = os.umask(0o177)  # chmod() after bind() would leave other users a moment to connect
@@ -174,22 +173,22 @@ def listen(path: str) -> socket.socket:
 def admit_group(path: str, name: str) -> None:
     """Let a group connect to the socket and enter its directory. Raises KeyError, OSError."""
     number = grp.getgrnam(name).gr_gid
-    directory = Path(path).parent
-    if stat.S_IMODE(directory.stat().st_mode) == PRIVATE_DIRECTORY:
+    directory = os.path.dirname(os.path.abspath(path))
+    if stat.S_IMODE(os.stat(directory).st_mode) == PRIVATE_DIRECTORY:
         os.chown(directory, -1, number)
-        directory.chmod(0o710)
+        os.chmod(directory, 0o710)
     os.chown(path, -1, number)
     os.chmod(path, 0o660)
 
 
-def make_directory(directory: Path) -> None:
+def make_directory(directory: str) -> None:
     """Create a directory that only its owner can enter, whatever the umask is. Raises OSError."""
-    if directory.is_dir():
+    if os.path.isdir(directory):
         return
-    directory.parent.mkdir(parents=True, exist_ok=True)
+    os.makedirs(os.path.dirname(directory), exist_ok=True)
     with contextlib.suppress(FileExistsError):
-        directory.mkdir()
-        directory.chmod(PRIVATE_DIRECTORY)
+        os.mkdir(directory)
+        os.chmod(directory, PRIVATE_DIRECTORY)
 
 
 def remove_stale(path: str) -> None:

@@ -245,7 +245,7 @@ def check_scripts(loaded: Loaded) -> LoadedConfig:
     config = loaded.config
     if config is None:
         return LoadedConfig(None, loaded.diagnostics, files=loaded.files, watched=loaded.watched)
-    vetting = ScriptChecker(ScriptPolicy.of(config.global_defs))
+    vetting = ScriptChecker(policy_of(config))
     diagnostics = loaded.diagnostics
     vetted = with_sender(vetting.run(config, loaded.known))
     scripts = list(dict.fromkeys(scripts_of(config, loaded.known)))
@@ -266,6 +266,16 @@ def check_scripts(loaded: Loaded) -> LoadedConfig:
         watched,
         known=loaded.known,
     )
+
+
+def policy_of(config: Config) -> ScriptPolicy:
+    """Look up no account for a VRRP node without scripts: that loads the modules of nsswitch.conf(5)."""
+    if config.vrrp_instances and not config.virtual_servers and config.global_defs.script_user is None:
+        trial = ScriptChecker(ScriptPolicy(None))
+        trial.run(config)
+        if not trial.known:
+            return trial.policy
+    return ScriptPolicy.of(config.global_defs)
 
 
 def script_files(scripts: Iterable[Script]) -> list[str]:

@@ -20,6 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address
+from typing import TYPE_CHECKING
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
@@ -32,7 +33,9 @@ from keepalive_py.kernel.codecs.netlink import (
     netfilter_message,
 )
 from keepalive_py.net import Address, Endpoint, Family, Protocol
-from keepalive_py.plan.table import ServiceKey
+
+if TYPE_CHECKING:
+    from keepalive_py.plan.table import ServiceKey
 
 TABLE = "keepalive_py"
 SERVICES_TABLE = "keepalive_py_services"  # of the nftables dataplane
@@ -110,6 +113,10 @@ def encode_key(key: ServiceKey) -> bytes:
 
 def decode_key(target: str, raw: bytes) -> ServiceKey:
     """Decode the key of an element in the map `target`. Raises WireError."""
+    from keepalive_py.plan.table import (
+        ServiceKey,  # with the model of virtual servers, which VRRP does not need
+    )
+
     family, protocol = MAPS[target.removesuffix(ANY_PORT)]
     raw += bytes(4) if target in ANY_PORT_MAPS else b""
     if len(raw) != (LENGTH[family] + 4 if protocol else 4):

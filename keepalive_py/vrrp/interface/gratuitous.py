@@ -13,13 +13,13 @@ import socket
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from typing import Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_NOARP
 from keepalive_py.kernel.interface_table import InterfaceTable
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.system import log
+from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.wire.gratuitous import encode_gratuitous
 
 SLICE: Final = 0.001  # s of sending in one turn of the event loop
@@ -129,5 +129,5 @@ class _Lane:
 def _forwards_ipv6(interface: str) -> bool:
     """Tell whether this host is a router for the neighbours on the interface (RFC 4861 section 4.4)."""
     with contextlib.suppress(OSError):
-        return Path(FORWARDING.format(interface)).read_text() == "1\n"
+        return read_setting(FORWARDING.format(interface)) == "1"
     return False

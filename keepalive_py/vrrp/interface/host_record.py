@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
@@ -16,7 +16,7 @@ from keepalive_py.kernel.interface_table import InterfaceTable, Place
 from keepalive_py.kernel.links import execute_messages
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 from keepalive_py.system import log, stored_files
-from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.atomic_write import read_setting, write_setting
 from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.vrrp.interface.wanted import Claims, parse_claims
 
@@ -24,7 +24,7 @@ FILE: Final = Format("vrrp-host.json", 2)
 ADDRESS_FILE: Final = "vrrp.json"  # earlier versions have their addresses there, with links by name
 INHERITED_FILE: Final = "vrrp-inherited.json"  # and there those from keepalived, which have no mark
 MAX_DISK_WAIT: Final = 0.5  # s
-SYSCTLS: Final = Path("/proc/sys/net")
+SYSCTLS: Final = "/proc/sys/net"
 
 
 class HostRecord:
@@ -114,22 +114,22 @@ def _reverse_path_filters(
 
     if original("all"):
         yield "ipv4/conf/all/rp_filter", 0
-        for path in (SYSCTLS / "ipv4/conf").iterdir():
-            if path.name not in {"all", *excepted}:
-                yield f"ipv4/conf/{path.name}/rp_filter", max(original("all"), original(path.name))
+        for name in os.listdir(f"{SYSCTLS}/ipv4/conf"):
+            if name not in {"all", *excepted}:
+                yield f"ipv4/conf/{name}/rp_filter", max(original("all"), original(name))
 
 
 def read_sysctl(name: str) -> str:
     """Return the value, or "" if this kernel or the interface does not have it."""
     try:
-        return (SYSCTLS / name).read_text().strip()
+        return read_setting(f"{SYSCTLS}/{name}")
     except OSError:
         return ""
 
 
 def _write_sysctl(name: str, value: str) -> None:
     try:
-        write_setting(str(SYSCTLS / name), value)
+        write_setting(f"{SYSCTLS}/{name}", value)
     except FileNotFoundError:
         return  # the interface does not exist any more
     except OSError as error:

@@ -1,0 +1,28 @@
+"""What the daemon does while it is still small: it forks before it loads the code that reads a configuration.
+
+A fork keeps each page that the other process writes to, and Python writes to whatever it uses. So the VRRP
+process is smallest if it starts with only the modules that both need.
+"""
+
+from __future__ import annotations
+
+import gc
+
+from keepalive_py.system import background, identity, late_tls, process
+from keepalive_py.system.options import Options
+
+__all__ = ["first_steps"]
+
+
+def first_steps(options: Options) -> background.Starter | None:
+    """Return the process that waits for a daemon in the background. Raises OSError."""
+    late_tls.import_asyncio()
+    from keepalive_py.system import forked, upgrade
+    from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE  # with most of what both need
+
+    process.fill_standard_descriptors()
+    starter = None if options.foreground or upgrade.is_taking_over() else background.leave_starter()
+    if options.run_vrrp and options.role != "realserver":
+        gc.collect()  # each dataclass with slots leaves its first class behind
+        forked.prepare(VRRP_MODULE, identity.FORKED_VRRP, has_stderr=starter is None)
+    return starter
