@@ -6,6 +6,7 @@ Needs root and the history of git. Each program runs as a master and as a backup
 Figures are sums over the processes of a node. The start lasts until the node is BACKUP and has come to rest;
 the programs start in turn, and the figure is the median.
 Memory is read after a reload, when only the master runs: then it shares its pages with no second node.
+It still shares the file of the interpreter with this program, which lowers its PSS by 1.5 MB.
 Exit status 1: a figure is above its limit.
 """
 

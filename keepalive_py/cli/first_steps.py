@@ -17,6 +17,7 @@ __all__ = ["first_steps"]
 def first_steps(options: Options) -> background.Starter | None:
     """Return the process that waits for a daemon in the background. Raises OSError."""
     late_tls.import_asyncio()
+    from keepalive_py.kernel import namespaces
     from keepalive_py.system import forked, upgrade
     from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE  # with most of what both need
 
@@ -24,5 +25,5 @@ def first_steps(options: Options) -> background.Starter | None:
     starter = None if options.foreground or upgrade.is_taking_over() else background.leave_starter()
     if options.run_vrrp and options.role != "realserver":
         gc.collect()  # each dataclass with slots leaves its first class behind
-        forked.prepare(VRRP_MODULE, identity.FORKED_VRRP, has_stderr=starter is None)
+        forked.prepare(VRRP_MODULE, identity.FORKED_VRRP, namespaces.enter, has_stderr=starter is None)
     return starter

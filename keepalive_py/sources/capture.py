@@ -12,8 +12,8 @@ from typing import Any
 
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.sources.digests import sha256_hex
 from keepalive_py.sources.registered import TemplateInputs
-from keepalive_py.system.digests import sha256_hex
 
 __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 

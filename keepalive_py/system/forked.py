@@ -17,10 +17,9 @@ import socket
 import struct
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NoReturn
 
-from keepalive_py.kernel import namespaces
 from keepalive_py.system import identity, upgrade
 from keepalive_py.system.atomic_write import open_null
 from keepalive_py.system.subprocesses import reset_signals, tool_environment
@@ -56,16 +55,17 @@ class Forked:
         return self._status
 
 
-def prepare(module: str, name: str, *, has_stderr: bool = True) -> None:
+def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr: bool) -> None:
     """Fork the process that runs `main` of a module, in place of `python -m`. If that fails, `take` returns
-    None. `name` is its command line, unless the program was started as keepalived."""
+    None. `name` is its command line, unless the program was started as keepalived. `enter` moves it
+    into a network namespace."""
     with contextlib.suppress(OSError):
         ours, theirs = socket.socketpair()
         gc.freeze()  # a collection would write to every shared page
         with theirs:
             pid = os.fork()
             if pid == 0:
-                _run(theirs, module, name, has_stderr)
+                _run(theirs, module, name, enter, has_stderr)
         _waiting[module] = Forked(pid), ours
 
 
@@ -108,7 +108,9 @@ def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket
     return process, end
 
 
-def _run(end: socket.socket, module: str, name: str, has_stderr: bool) -> NoReturn:
+def _run(
+    end: socket.socket, module: str, name: str, enter: Callable[[str], None], has_stderr: bool
+) -> NoReturn:
     """Become what `subprocesses.start_python` starts. Never return into the code of the main process."""
     status = 1
     try:
@@ -128,7 +130,7 @@ def _run(end: socket.socket, module: str, name: str, has_stderr: bool) -> NoRetu
                 with contextlib.suppress(OSError):
                     os.close(number)
         reset_signals(keep=upgrade.IGNORED_SIGNALS)
-        if not _follow_settings(end):
+        if not _follow_settings(end, enter):
             os._exit(0)
         main = importlib.import_module(module).main
         channel = _receive_descriptors(end)
@@ -143,7 +145,7 @@ def _run(end: socket.socket, module: str, name: str, has_stderr: bool) -> NoRetu
         os._exit(status)
 
 
-def _follow_settings(end: socket.socket) -> bool:
+def _follow_settings(end: socket.socket, enter: Callable[[str], None]) -> bool:
     """Return False if the main process has ended."""
     content = end.recv(SETTINGS.size, socket.MSG_WAITALL)
     if not content:
@@ -151,7 +153,7 @@ def _follow_settings(end: socket.socket) -> bool:
     umask, length = SETTINGS.unpack(content)
     os.umask(umask)
     if length:
-        namespaces.enter(os.fsdecode(end.recv(length, socket.MSG_WAITALL)))
+        enter(os.fsdecode(end.recv(length, socket.MSG_WAITALL)))
     return True
 
 

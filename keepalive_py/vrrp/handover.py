@@ -13,7 +13,7 @@ import time
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from keepalive_py.system.digests import sha256_hex
+from keepalive_py.sources.digests import sha256_hex
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed

@@ -132,7 +132,7 @@ STARTERS = {
 STARTING_MODULES = {"multiprocessing", "pty"}
 MAY_START = {
     "system/subprocesses.py": "starts every child of the daemon",
-    "system/process.py": "forks into the background",
+    "system/background.py": "forks into the background",
     "system/forked.py": "forks a worker",
     "system/upgrade.py": "replaces the program of its own process",
 }
