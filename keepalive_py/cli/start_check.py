@@ -30,6 +30,7 @@ LATE_IMPORTS: Final = (
     "keepalive_py.vrrp.process",
     "keepalive_py.sessions.replication.worker",
     "pyroute2",
+    "structlog",
 )
 
 

@@ -50,9 +50,11 @@ class Entry:
 
     @property
     def kind(self) -> str:
+        if self._event is None:
+            return str(self._fields["kind"])
         from keepalive_py.health.messages.event_fields import kind
 
-        return str(self._fields["kind"]) if self._event is None else kind(type(self._event).__name__)
+        return kind(type(self._event).__name__)
 
     @property
     def fields(self) -> Json:

@@ -28,7 +28,8 @@ LEFT_OUT: Final = {"testing", "lab", "pytest_plugin", "__main__"}
 # The program imports much of itself late, so a machine gets all of it, with what the guests use.
 PROGRAM_MODULES: Final = (
     *("argparse", "asyncio", "concurrent.futures.thread", "contextlib", "dataclasses", "encodings.idna"),
-    *("http.client", "importlib.util", "shutil", "tempfile", "traceback"),
+    *("datetime", "hmac"),
+    *("http.client", "importlib.util", "shutil", "structlog", "tempfile", "traceback"),
     *(
         ".".join(("keepalive_py", *file.relative_to(PACKAGE).with_suffix("").parts)).removesuffix(".__init__")
         for file in sorted(PACKAGE.rglob("*.py"))

@@ -64,7 +64,8 @@ class Wrapped(KeepalivePy):
     wrapper = ()
 
     def command(self):
-        return [*self.wrapper, *super().command(), "-G", "--dataplane=memory"]
+        dataplane = "memory" if "virtual_server" in self.config.read_text() else "auto"
+        return [*self.wrapper, *super().command(), "-G", f"--dataplane={dataplane}"]
 
 
 @pytest.fixture
@@ -224,8 +225,9 @@ def test_a_node_with_only_vrrp_sleeps_and_loads_the_rest_when_it_is_needed(pair)
     wait(sleep_through_two_ticks)
     for node in (a, b):
         imported = node.daemon.log.read_text()
-        assert imported.count(" asyncio\n") == 1
+        assert imported.count(" asyncio.runners\n") == 1
         assert not re.search(r"keepalive_py\.(announcer|cluster|client_address|diagnosis)|aiohttp", imported)
+        assert not re.search(r"keepalive_py\.dataplane|structlog|_ssl|_hashlib", imported)
         assert not [fd for fd in Path(f"/proc/{vrrp_pid(node)}/fd").iterdir() if ".pid" in str(fd.resolve())]
     assert instances(b)[0]["statistics"]["advert_rcvd"] >= 10
 
