@@ -13,6 +13,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import gc
+import importlib
 import json
 import os
 import select
@@ -22,6 +23,8 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+
+from keepalive_py.cli.start_check import LATE_IMPORTS
 
 CLONE_NEWNET = 0x40000000
 MAX_REQUEST_SIZE = 65536
@@ -128,10 +131,10 @@ def run_daemon(argv: list[str], network: int, log: int, status: int) -> None:
 
 
 if __name__ == "__main__":
-    # The costly part, once. The daemon imports pyroute2 when it first needs it.
-    import pyroute2  # noqa: F401
-
-    import keepalive_py.cli.start  # noqa: F401
+    # The costly part, once. The daemon imports most of it only when it needs it.
+    for module in ("keepalive_py.probing.probe", *LATE_IMPORTS):
+        if not module.startswith("keepalive_py.control"):  # aiohttp would only make each fork larger
+            importlib.import_module(module)
 
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps
     gc.freeze()
