@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import importlib
 import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -74,6 +75,11 @@ EXIT_OK, EXIT_FATAL, EXIT_PERMISSION = 0, 1, 4
 NOT_PERMITTED: Final = {errno.EPERM, errno.EACCES}
 SIGNAL_JSON: Final = signal.SIGRTMIN + 2
 SIGNAL_CLEAR: Final = signal.SIGRTMAX - 1
+# Imported before the load balancer exists: an import can fail, and must not leave it half started.
+BALANCER_MODULES: Final = (
+    "daemon.balancer.assembly", "dataplane.service_ownership", "health.messages.event_fields",
+    "health.messages.event_messages", "probing.probe",
+)  # fmt: skip
 DBUS_METHODS: Final = {
     "PrintData": signal.SIGUSR1, "PrintStats": signal.SIGUSR2, "PrintStatsClear": SIGNAL_CLEAR,
     "ReloadConfig": signal.SIGHUP,
@@ -192,6 +198,8 @@ class DaemonRuntime:
         from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
         from keepalive_py.daemon.table_claim import TableClaim
 
+        for module in BALANCER_MODULES:
+            importlib.import_module(f"keepalive_py.{module}")
         log.logger.use_structlog()
         log.logger.debug("Initializing ipvs")
         dataplane = await self.open_dataplane()

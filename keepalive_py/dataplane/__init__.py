@@ -38,6 +38,7 @@ from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
+from keepalive_py.system.log import NO_RESOURCES
 from keepalive_py.system.state_directory import StateDirectory
 
 AUTO, DPVS = "auto", "dpvs"
@@ -124,6 +125,8 @@ async def choose(
     try:
         dataplane = await _open(NFTABLES, namespace, agent)
     except (FeatureMissing, KernelError) as error:
+        if getattr(error.__cause__ or error, "errno", None) in NO_RESOURCES:  # says nothing about the kernel
+            raise
         warn(f"{no_ipvs}; {error}; services are kept in memory only, NO TRAFFIC IS BALANCED")
         stand_in = MemoryDataplane()
         stand_in.stands_in_because = f"{no_ipvs}; {error}"

@@ -1,6 +1,7 @@
 """A node that starts with VRRP alone: what it loads, how it grows, and its two processes."""
 
 import os
+import resource
 import signal
 import subprocess
 from pathlib import Path
@@ -74,6 +75,26 @@ def test_a_small_node_removes_the_services_of_a_killed_one_and_is_small_after_th
 
     daemon.start_and_wait()
     assert is_small(daemon.child.pid)
+
+
+@pytest.mark.parametrize("spare", [1, 3, 5])
+def test_a_balancer_that_lacked_descriptors_starts_at_the_next_reload(chain, spare):
+    daemon = chain.daemon
+    chain.use("auto", "--dump-dir", str(daemon.directory))
+    daemon.start_and_wait()
+    wait_master(chain)
+    limits = resource.prlimit(daemon.pid, resource.RLIMIT_NOFILE)
+    free = sorted(set(range(200)) - set(map(int, os.listdir(f"/proc/{daemon.pid}/fd"))))
+    resource.prlimit(daemon.pid, resource.RLIMIT_NOFILE, (free[spare], limits[1]))
+    daemon.send(signal.SIGUSR2)
+    ends = "dump of the virtual servers", "keepalived_check.stats"
+    eventually(lambda: any(end in daemon.log.read_text() for end in ends), within=30, what=daemon.tail)
+    resource.prlimit(daemon.pid, resource.RLIMIT_NOFILE, limits)
+
+    chain.run(VRRP, service(4, 80))
+
+    assert chain.shares(3) == {"a": 1, "b": 1, "c": 1}
+    assert [line for line in daemon.lines() if "Entering" in line] == ["(a) Entering MASTER STATE"]
 
 
 def test_without_instances_no_second_process_stays(chain):
