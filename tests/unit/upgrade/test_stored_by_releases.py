@@ -18,7 +18,7 @@ from releases.observed import YEAR
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.client_address.ebpf import inserter
 from keepalive_py.client_address.loaded_modules import LoadedByUs
-from keepalive_py.cluster import maintenance, nodes, overrides, registrations, rollout, versions
+from keepalive_py.cluster import ledger, maintenance, nodes, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.saved_pools import read_registered, write_registered
@@ -27,6 +27,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.stored_data import Owner, owner_of
 from keepalive_py.dataplane.service_ownership import owned_before
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import address_ownership
@@ -111,7 +112,15 @@ READERS = {
     "vrrp-host.json": (host, ("0", {"vrrp.7"})),
     "vrrp-masters.json": (handover.load_masters, {"web"}),
     "cluster.json": (lambda state: loaded(Position(state, "web")).revision > 0, True),
-    "cluster_version.json": (lambda state: state.load(rollout.FILE, dict), {"cluster": "web", "version": 1}),
+    "cluster_version.json": (
+        lambda state: state.load(rollout.FILE, lambda saved: (saved["cluster"], saved["version"])),
+        ("web", 1),
+    ),
+    "cluster_orders.json": (
+        lambda state: sorted(loaded(ledger.Ledger(None, state, "web", "lvs1")).known),
+        ["configuration", "maintenance", "overrides/127.0.0.12"],
+    ),
+    "daemon.json": (owner_of, Owner("/run/node/control.sock", "/run/node/state")),
     "registered.json": (read_registered, {"pool": [{"address": "10.2.0.60", "port": 80, "weight": 4}]}),
     "replication_members.json": (lambda state: loaded(ClusterMembers(state)).addresses, ("10.2.0.1",)),
 }
@@ -209,6 +218,9 @@ async def test_each_value_of_etcd_is_read(release, state):
     assert duration(parsed(overrides.ClusterOverrides(None), "overrides/", "127.0.0.12")) == DRAIN
     assert parsed(nodes.Nodes(), "nodes/", "lvs1")["replication_address"] == "10.2.0.1"
     assert '"weight": 4' in parsed(registrations.Registrations(state, print), "servers/", "pool/10.2.0.60:80")
+    for key in [key for key in saved if key.startswith(ledger.RECORDS)]:
+        name = key.removeprefix(ledger.RECORDS)
+        assert '"by": "root"' in parsed(ledger.Ledger(None, state, "web", "lvs1"), ledger.RECORDS, name).value
     assert saved == {}
 
 
