@@ -72,11 +72,11 @@ class Announcer(Component):
         event_log: EventLog,
         event_counts: Counter[str],
         node: Node,
+        open_kernel: Callable[[], Rtnetlink] = Rtnetlink,
     ) -> None:
         self._node = node
         self.task: AnnouncerTask | None = None
-        self.open_kernel: Callable[[], Rtnetlink] = Rtnetlink
-        self.open_listener: Callable[[], Listener] = Listener
+        self.open_kernel = open_kernel
         self._source = source
         self._dataplane = dataplane
         self._drift = drift
@@ -108,7 +108,8 @@ class Announcer(Component):
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
         """Raise OSError."""
         reporter = Reporter(self._event_log, self._event_counts)
-        kernel, listener = self.open_kernel(), self.open_listener()
+        kernel = self.open_kernel()
+        listener = kernel.listener()
         return AnnouncerTask(
             block, self._source, self._dataplane, self._drift, reporter, kernel, listener, self._node
         )

@@ -13,8 +13,7 @@ from collections.abc import Collection
 from typing import Final
 
 from keepalive_py.kernel.codecs.netlink import Message, attributes
-from keepalive_py.kernel.links import NUD_FAILED
-from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
+from keepalive_py.kernel.links import NUD_FAILED, Rtnetlink
 from keepalive_py.net import Address
 
 NEIGHBOUR_GROUP: Final = 0x4  # RTMGRP_NEIGH
@@ -24,9 +23,9 @@ NDMSG: Final = struct.Struct("=BxxxiHBB")  # family, interface, state, flags, ty
 
 
 class NeighbourListener:
-    def __init__(self) -> None:
+    def __init__(self, kernel: Rtnetlink) -> None:
         """Raise OSError."""
-        self._socket = NetlinkSocket(NETLINK_ROUTE, groups=NEIGHBOUR_GROUP)
+        self._socket = kernel.subscribe(NEIGHBOUR_GROUP)
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -48,7 +48,7 @@ class UplinkMonitor:
             self.close()
         elif self._listener is None:
             with self._reporter.report_errors("listen to neighbour events", "checking them every second"):
-                self._listener = NeighbourListener()
+                self._listener = NeighbourListener(self._kernel)
                 asyncio.get_running_loop().add_reader(self._listener, self._on_neighbour_event)
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from keepalive_py.bfd import SpeakerThread
 from keepalive_py.bfd.conflicts import conflicts
+from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers.bfd import BfdCheck
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -24,6 +25,7 @@ STAND_IN: Final = "keepalive_py.bfd.stand_in"
 START_TIMEOUT: Final = 60.0  # s, of the stand-in
 
 OnVerdict = Callable[[CheckerState, Verdict], None]
+OpenSpeaker = Callable[[Report, asyncio.AbstractEventLoop], SpeakerThread]
 
 
 class BfdChecks(Component):
@@ -37,8 +39,9 @@ class BfdChecks(Component):
         loop: asyncio.AbstractEventLoop,
         checkers: Callable[[], Iterable[CheckerState]],
         on_verdict: OnVerdict,
+        open_speaker: OpenSpeaker = SpeakerThread,
     ) -> None:
-        self.speaker = SpeakerThread(self._on_session_change, loop)
+        self.speaker = open_speaker(self._on_session_change, loop)
         self._checkers = checkers
         self._on_verdict = on_verdict
         self._checks: dict[str, list[CheckerState]] = {}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
+from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.cluster import cluster_of
+from keepalive_py.config.blocks.cluster import Cluster, cluster_of
 from keepalive_py.config.model import Config
 from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
@@ -20,7 +21,8 @@ class ClusterComponent(Component):
 
     name: ClassVar[str] = "cluster"
 
-    def __init__(self, parts: NodeParts) -> None:
+    def __init__(self, parts: NodeParts, open_gateway: Callable[[Cluster], Gateway] = Gateway) -> None:
+        self._open_gateway = open_gateway
         self.membership: Membership | None = None
         self._parts = parts
         self._has_started = False
@@ -31,7 +33,7 @@ class ClusterComponent(Component):
         if self.membership is not None and self.membership.block != block:
             await self._leave(is_stop=False)
         if block is not None and self.membership is None:
-            self.membership = Membership(block, self._parts)
+            self.membership = Membership(block, self._parts, self._open_gateway(block))
             await self.membership.start(0.0 if self._has_started else block.start_timeout)
         elif self.membership is not None:
             await self.membership.renew_certificates()

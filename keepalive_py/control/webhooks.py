@@ -15,7 +15,7 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -34,6 +34,8 @@ MAX_EVENTS_PER_REQUEST: Final = 100
 MIN_BACKOFF, MAX_BACKOFF = 1.0, 60.0  # seconds between two attempts
 RETRIABLE_STATUSES: Final = frozenset({408, 425, 429})  # other 4xx are final
 POLL_INTERVAL: Final = 0.02  # seconds, while the daemon stops
+
+Post = Callable[["ClientSession", str, bytes], Awaitable[None]]  # see `post`
 
 
 @dataclass(slots=True)
@@ -61,7 +63,8 @@ class DeliveryRejected(Exception):
 class Hook:
     """Sends events to one receiver."""
 
-    def __init__(self, block: Webhook, event_log: EventLog, warn: LogFunction) -> None:
+    def __init__(self, block: Webhook, event_log: EventLog, warn: LogFunction, post: Post) -> None:
+        self.post = post
         self.block = block
         self.event_log = event_log
         self.warn = warn
@@ -111,7 +114,7 @@ class Hook:
         deadline, pause = loop.time() + self.block.retry, MIN_BACKOFF
         while True:
             try:
-                await post(session, self.block.url.text, body)
+                await self.post(session, self.block.url.text, body)
             except DeliveryRejected as error:
                 self.on_failure(str(error))
                 self.lose(len(entries), str(error))
@@ -207,7 +210,8 @@ def headers_of(block: Webhook) -> dict[str, str]:
 class Webhooks:
     """The webhooks of the running configuration. One whose block did not change keeps its position."""
 
-    def __init__(self, warn: LogFunction) -> None:
+    def __init__(self, warn: LogFunction, post: Post = post) -> None:
+        self.post = post
         self.warn = warn
         self.hooks: dict[str, Hook] = {}
 
@@ -217,7 +221,7 @@ class Webhooks:
         await self._stop([self.hooks.pop(name) for name in removed])
         for name, block in by_name.items():
             if name not in self.hooks:
-                self.hooks[name] = Hook(block, event_log, self.warn)
+                self.hooks[name] = Hook(block, event_log, self.warn, self.post)
 
     async def close(self, timeout: float = 0.5) -> None:
         """Wait up to `timeout` seconds for the last events to be sent, then stop."""

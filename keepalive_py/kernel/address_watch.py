@@ -20,10 +20,10 @@ OnChange = Callable[[frozenset[Address]], None]
 class AddressWatch:
     """Calls `on_change` with all addresses of this host when they have changed."""
 
-    def __init__(self, on_change: OnChange) -> None:
+    def __init__(self, on_change: OnChange, kernel: Rtnetlink) -> None:
         self.on_change = on_change
         self.known: frozenset[Address] = frozenset()
-        self._kernel = Rtnetlink()
+        self._kernel = kernel
         self._listener: Listener | None = None
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -31,7 +31,7 @@ class AddressWatch:
     async def start(self) -> None:
         """Read the addresses and follow their changes. Raises KeepaliveError, OSError."""
         loop = asyncio.get_running_loop()
-        self._listener = Listener()
+        self._listener = self._kernel.listener()
         loop.add_reader(self._listener, self._on_notification, self._listener)
         self.known = await self._read()
         self._task = loop.create_task(self._follow(), name="addresses for ha_suspend")

@@ -22,10 +22,11 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, Protocol, TypeVar
 
 from keepalive_py.errors import FeatureMissing, KernelError, WireError
 from keepalive_py.kernel.codecs import netlink
+from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import (
     RTM_NEWADDR,
     AddressChange,
@@ -85,6 +86,14 @@ class Neighbour(NamedTuple):
     state: int
 
 
+class Notifications(Protocol):
+    """A socket with messages of the kernel; None stands for lost ones."""
+
+    def fileno(self) -> int: ...
+    def notifications(self) -> Iterator[Message | None]: ...
+    def close(self) -> None: ...
+
+
 class Rtnetlink:
     """Reads and changes links, addresses and neighbours of one network namespace.
 
@@ -106,6 +115,12 @@ class Rtnetlink:
     def close(self) -> None:
         """End the worker thread after the calls that are waiting."""
         self._worker.shutdown(wait=False)
+
+    def listener(self) -> Listener:
+        return Listener()
+
+    def subscribe(self, groups: int) -> Notifications:
+        return NetlinkSocket(NETLINK_ROUTE, groups=groups)
 
     def links(self) -> dict[str, Link]:
         """Return all links by name."""

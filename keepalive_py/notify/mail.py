@@ -13,7 +13,7 @@ import asyncio
 import collections
 import contextlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.dataclasses import dataclass
@@ -43,15 +43,23 @@ class SmtpFailed(Exception):
         self.permanent = permanent
 
 
+SendMail = Callable[[MailSettings, MailMessage, Sequence[str] | None], Awaitable[dict[str, SmtpFailed]]]
+
+
 class Mailer:
     """Sends mails in order. A reload may replace `settings`."""
 
     def __init__(
-        self, settings: MailSettings, warn: Warn, retry_delays: tuple[float, ...] = RETRY_DELAYS
+        self,
+        settings: MailSettings,
+        warn: Warn,
+        retry_delays: tuple[float, ...] = RETRY_DELAYS,
+        transmit: SendMail | None = None,
     ) -> None:
         self.settings = settings
         self.warn = warn
         self.retry_delays = retry_delays
+        self.transmit = transmit or send_mail
         self.waiting: collections.deque[MailMessage] = collections.deque()
         self.dropped = 0
         self.failure_logged = False  # until a mail was sent
@@ -83,7 +91,7 @@ class Mailer:
         recipients: Sequence[str] | None = None  # all, as they are configured at each attempt
         for failures, delay in enumerate((*self.retry_delays, None), 1):
             try:
-                refused = await send_mail(self.settings, message, recipients)
+                refused = await self.transmit(self.settings, message, recipients)
                 for recipient, refusal in refused.items():
                     if refusal.permanent:
                         self.warn(f"mail '{message.subject}' dropped for {recipient}: {refusal}")

@@ -12,7 +12,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo
 from keepalive_py.dataclasses import replace
 from keepalive_py.notify.fifo import Fifo, FifoError
-from keepalive_py.notify.mail import Mailer, MailMessage
+from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, LaunchFailed, NotifyScripts, Running
 from keepalive_py.notify.security import Account
 
@@ -34,14 +34,17 @@ class Notifier(Component):
         account: Callable[[str, str | None], Account],
         warn: Callable[[str], None],
         wall_time: Callable[[], float],
+        open_fifo: Callable[[str, Account | None, Callable[[str], None]], Fifo] = Fifo,
+        transmit: SendMail = send_mail,
     ) -> None:
         self.launch = launch
         self.account = account
+        self.open_fifo = open_fifo
         self.warn = warn
         self.wall_time = wall_time
         self.settings = GlobalDefs()
         self.scripts = NotifyScripts(launch, warn)
-        self.mailer = Mailer(self.settings.mail, warn)
+        self.mailer = Mailer(self.settings.mail, warn, transmit=transmit)
         self.fifos: dict[NotifyFifo, Fifo] = {}
         self.readers: dict[NotifyFifo, Running] = {}
 
@@ -121,7 +124,7 @@ class Notifier(Component):
     def _open_fifo(self, settings: NotifyFifo) -> None:
         try:
             owner = None if settings.user is None else self.account(settings.user, settings.group)
-            self.fifos[settings] = Fifo(settings.path, owner, self.warn)
+            self.fifos[settings] = self.open_fifo(settings.path, owner, self.warn)
         except LookupError:
             self.warn(f"Invalid user/group for fifo {settings.path} - ignoring")
         except FifoError as error:

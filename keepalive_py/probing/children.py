@@ -21,7 +21,7 @@ import stat
 import subprocess
 from collections.abc import Callable
 from functools import cache
-from typing import Final
+from typing import Final, Protocol
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.schema.value_types import Script
@@ -32,7 +32,7 @@ from keepalive_py.probing.errno_map import LocalProbeError, local_error
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
 from keepalive_py.system.subprocesses import Process, run_blocking, script_environment, start
 
-__all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "by_account"]
+__all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "Started", "by_account"]
 
 # Seconds from one step to the next after the timeout: SIGTERM, SIGKILL, and SIGKILL again.
 KILL_SEQUENCE: Final = (2.0, 2.0, 10.0)
@@ -82,6 +82,13 @@ def by_account(script: Script) -> Credentials | None:
     return Credentials(account.pw_uid, gid)
 
 
+class Started(Protocol):
+    """A script that runs. See `Child`."""
+
+    def cancel(self) -> None: ...
+    def kill(self, number: signal.Signals) -> None: ...
+
+
 class Launcher:
     """Starts children. `running` are those that have not been reaped."""
 
@@ -95,7 +102,7 @@ class Launcher:
         self.running: set[Child] = set()
         self.stuck: set[Child] = set()  # SIGKILL had no effect, as in a call to a file system that hangs
 
-    def launch(self, script: Script, timeout: float, on_exit: OnExit) -> Child:
+    def launch(self, script: Script, timeout: float, on_exit: OnExit) -> Started:
         """Start `script`. `on_exit` is called once, from the event loop.
 
         Raises ProbeFailed(FAULT) if it cannot be executed, LocalProbeError if no child can be started.

@@ -75,10 +75,11 @@ class Engine:
         resolve: Resolver = by_account,
         share: bool = True,
         ring: Ring | None = None,
+        create_launcher: Callable[[Reactor, Resolver], Launcher] = Launcher,
     ) -> None:
         self.clock = clock
         self.reactor = Reactor(clock, ring)
-        self.launcher = Launcher(self.reactor, resolve)
+        self.launcher = create_launcher(self.reactor, resolve)
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self._registry = registry

@@ -14,6 +14,7 @@ import contextlib
 import errno
 import os
 import stat
+import sys
 import threading
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple, TextIO
@@ -37,6 +38,8 @@ PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 # Errors of open(2) for a file of another user (fs.protected_regular), a directory, a link, a FIFO.
 FOREIGN_FILE_ERRORS: Final = frozenset({errno.EACCES, errno.EISDIR, errno.ELOOP, errno.ENXIO})
 SHARED: Final = "in a directory that others can write to"
+# Raised with the whole path (sys.audit): Python's own events have only the name in an open directory.
+AUDIT_EVENT: Final = "keepalive_py.write"
 MAX_LINKS: Final = 40  # on the way to a file, as in the kernel (path_resolution(7))
 
 
@@ -212,6 +215,7 @@ def _place_of(path: str, follow: bool = False) -> Iterator[Place]:
 
     An OSError of the block gets the whole path.
     """
+    sys.audit(AUDIT_EVENT, path)
     directory = -1
     try:
         directory, name, magic = _walk(path, follow)

@@ -115,7 +115,6 @@ class InProcessDaemon(DaemonRuntime):
         await self.components.complete()
         announcer = self.components.get(Announcer)
         announcer.open_kernel = lambda: self.environment.network
-        announcer.open_listener = self.environment.network.listener
         self.components.add(EventRecorder(self.environment))
 
     def needs_balancer(self, config: Config) -> bool:

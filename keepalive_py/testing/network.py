@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import count
 from typing import Final, ParamSpec, TypeVar
 
@@ -81,6 +81,9 @@ class MemoryNetwork(Rtnetlink):
         self._listeners.append(MemoryListener())
         return self._listeners[-1]
 
+    def subscribe(self, groups: int) -> MemoryListener:
+        return self.listener()
+
     def _notify(self) -> None:
         for listener in self._listeners:
             listener.notify()
@@ -139,6 +142,10 @@ class MemoryListener(Listener):
 
     def fileno(self) -> int:
         return self._event
+
+    def notifications(self) -> Iterator[None]:
+        self.drain()
+        yield None
 
     def drain(self) -> None:
         try:

@@ -22,7 +22,8 @@ from keepalive_py.system import identity, log, succession
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.dumps import State
-from keepalive_py.vrrp.handover import find_offered_masters, load_masters, save_masters
+from keepalive_py.vrrp.handover import load_masters, save_masters
+from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.notifications import Notifications, spare_scripts
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.settings import match_routers
@@ -57,6 +58,7 @@ class VrrpOptions:
     keeps_addresses: Callable[[], bool] = lambda: False
     is_upgrading: Callable[[], bool] = lambda: False
     log_detail: bool = False
+    host: VrrpHost = VrrpHost()
 
 
 class VrrpComponent(Component):
@@ -74,7 +76,7 @@ class VrrpComponent(Component):
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier, log.warning)
-        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, self._send_values)
+        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, self._send_values, options.host)
         self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
         self._worker: Supervisor | None = None
@@ -268,8 +270,9 @@ class VrrpComponent(Component):
 
     async def _start_worker(self, config: Config) -> None:
         """Start the process, with all that is known of the program before this one."""
-        worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file)
-        self._inherited = await asyncio.to_thread(find_offered_masters, config.vrrp_instances)
+        host = self._options.host
+        worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file, host)
+        self._inherited = await asyncio.to_thread(host.find_offered_masters, config.vrrp_instances)
         masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")

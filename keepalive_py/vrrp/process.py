@@ -21,16 +21,15 @@ from keepalive_py.system import log, succession
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.core import VrrpCore
 from keepalive_py.vrrp.event_loop import VrrpLoop
-from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.linux import LinuxKernel, has_routes
 from keepalive_py.vrrp.main_watch import MainWatch, SpareNotifier
 from keepalive_py.vrrp.process_settings import ProcessSettings
 from keepalive_py.vrrp.protocol.settings import Authentication
-from keepalive_py.vrrp.protocol.states import Reason, RouterState, Statistics
+from keepalive_py.vrrp.protocol.states import Reason, RouterState
 from keepalive_py.vrrp.routers.saved import Saved, match_saved
 from keepalive_py.vrrp.routers.speaker import Speaker
-from keepalive_py.vrrp.routers.status import describe_instances, details, links, set_routes
 from keepalive_py.vrrp.scheduling import schedule
 
 __all__ = ["main"]
@@ -40,15 +39,15 @@ MCL_CURRENT, MCL_FUTURE = 1, 2
 MAX_WRITER_WAIT: Final = 2.0  # s before the state is handed over
 
 
-class VrrpProcess:
-    """The parts of the process, and what the messages of the main process do with them."""
+class VrrpProcess(VrrpCore):
+    """The core on Linux, with what a process of its own needs: scheduling, a watch on the main process, and
+    upgrades."""
 
     def __init__(self, channel: Channel, state_directory: str) -> None:
         self.channel = channel
         self.kernel = LinuxKernel(state_directory)
-        self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), self.kernel)
+        super().__init__(lambda message: channel.send(message), self.kernel, socket.socket)
         self.interfaces.adopt(self.kernel.record.inherited(self.kernel.table))
-        self.speaker: Speaker = Speaker(self.interfaces, self._notify)
         self.spare = SpareNotifier()
         self.watch = MainWatch(self._on_silence, is_needed=self._depends_on_main)
         self._scheduled: ProcessSettings | None = None
@@ -57,38 +56,9 @@ class VrrpProcess:
         self.watch.on_message()
         if isinstance(message, messages.Heartbeat):
             self.spare.confirm(message.handled)
-            self.channel.send(message)
-        elif isinstance(message, messages.Configure):
-            self._configure(message)
         elif isinstance(message, messages.SpareScripts):
             self.spare.scripts = message
-        elif isinstance(message, messages.TrackerValues):
-            self.speaker.on_values(message.values)
-        elif isinstance(message, messages.YieldMastership):
-            self.speaker.yield_mastership(message.reasons)
-        elif isinstance(message, messages.SendGratuitous):
-            port = self.speaker.ports.get(message.instance)
-            if port is not None and port.router.state is RouterState.MASTER:
-                port.router.host.send_gratuitous(port.router, 1)
-        elif isinstance(message, messages.RequestStatus):
-            self._send_status(message)
-
-    def _send_status(self, request: messages.RequestStatus) -> None:
-        speaker, now = self.speaker, asyncio.get_running_loop().time()
-        groups = {name: group.state.name for name, group in speaker.groups.items()}
-        instances = describe_instances(speaker, now)
-        if request.for_dump:
-            for name, port in speaker.ports.items():
-                instances[name] = {**instances[name], **details(port, speaker, self.interfaces)}
-            host = links(self.interfaces), set_routes(self.interfaces)
-            self.channel.send(
-                messages.Dump(messages.Status(instances, groups), *host, dict(speaker.adverts.errors))
-            )
-        else:
-            self.channel.send(messages.Status(instances, groups))
-        if request.clears_statistics:
-            for port in speaker.ports.values():
-                port.router.statistics = Statistics()
+        super().handle(message)
 
     def _configure(self, message: messages.Configure) -> None:
         """Do all that takes long first: a predecessor sends the adverts meanwhile."""
@@ -192,10 +162,7 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
         message = await received.get()
     if isinstance(message, messages.GoOn):
         await process.wait_for_successor()
-    keep = isinstance(message, messages.Stop) and message.keep
-    if not keep:
-        process.speaker.stop()
-    await process.interfaces.close(keep=keep)
+    await process.close(keep=isinstance(message, messages.Stop) and message.keep)
     if not isinstance(message, messages.Stop):
         process.spare.run()
     channel.send(messages.Stopped())

@@ -16,9 +16,9 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import identity, log, succession
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.stored import Json
-from keepalive_py.system.worker import WorkerProcess
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.event_loop import open_alarm
+from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.scheduling import hasten_start
 
 __all__ = ["Supervisor"]
@@ -42,8 +42,9 @@ class Supervisor:
         greeting: Callable[[int | None, int | None], Iterable[object]],
         on_tick: Callable[[], bool],
         pid_file: str,
+        host: VrrpHost,
     ) -> None:
-        self.process = WorkerProcess(TITLE, MODULE, self._receive, self._on_start)
+        self.process = host.create_vrrp_process(TITLE, MODULE, self._receive, self._on_start)
         self.process.words = identity.command_line()
         self._on_message = on_message
         self._greeting = greeting

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import ClassVar
 
 from keepalive_py.component import Component
@@ -11,6 +12,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.health import suspension
 from keepalive_py.health.messages import event_messages
 from keepalive_py.kernel.address_watch import AddressWatch
+from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.system import log
 
@@ -22,7 +24,8 @@ class HaSuspend(Component):
 
     name: ClassVar[str] = "ha_suspend"
 
-    def __init__(self, balancer: LoadBalancer) -> None:
+    def __init__(self, balancer: LoadBalancer, open_kernel: Callable[[], Rtnetlink] = Rtnetlink) -> None:
+        self._open_kernel = open_kernel
         self._balancer = balancer
         self._watch: AddressWatch | None = None
 
@@ -35,7 +38,7 @@ class HaSuspend(Component):
         if not services:
             self._close_watch()
         elif self._watch is None:
-            watch = AddressWatch(self.on_addresses)
+            watch = AddressWatch(self.on_addresses, self._open_kernel())
             try:
                 await watch.start()
             except (KeepaliveError, OSError) as error:

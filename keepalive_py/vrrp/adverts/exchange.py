@@ -14,7 +14,7 @@ from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.actions import InterfaceState, Link
-from keepalive_py.vrrp.adverts.sockets import Endpoint
+from keepalive_py.vrrp.adverts.sockets import Endpoint, OpenSocket
 from keepalive_py.vrrp.adverts.transport import AdvertWriter, Transport
 from keepalive_py.vrrp.protocol.checks import Packet
 from keepalive_py.vrrp.protocol.settings import Authentication, RouterSettings
@@ -44,12 +44,14 @@ class Accepted(NamedTuple):
 class AdvertExchange:
     """`notify` sends messages to the main process."""
 
-    def __init__(self, interfaces: InterfaceState, notify: Callable[[object], None]) -> None:
+    def __init__(
+        self, interfaces: InterfaceState, notify: Callable[[object], None], open_socket: OpenSocket
+    ) -> None:
         self.logs_unknown_routers = True
         self.errors: Counter[str] = Counter()  # of all routers
         self._interfaces = interfaces
         self._notify = notify
-        self._transport = Transport(self._on_packet, self._on_repeated, log.warn_ratelimited)
+        self._transport = Transport(self._on_packet, self._on_repeated, log.warn_ratelimited, open_socket)
         self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}
         self._logged = LogOnce(REMARK_INTERVAL)
 

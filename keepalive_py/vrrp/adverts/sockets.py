@@ -19,7 +19,7 @@ from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.protocol.checks import Packet
 from keepalive_py.wire.vrrp import PROTOCOL_VRRP
 
-__all__ = ["Endpoint", "Receiver", "Sender"]
+__all__ = ["Endpoint", "OpenSocket", "Receiver", "Sender"]
 
 IP_FREEBIND: Final = 15  # linux/in.h
 IP_MULTICAST_ALL: Final = 49
@@ -33,6 +33,7 @@ MAX_PACKETS: Final = 64  # of one wakeup: others wait, so that own adverts leave
 MAX_ACCEPTED: Final = 1024
 OnPacket = Callable[[int, Packet, float], object]  # with virtual router ID and time; see Receiver
 OnRepeated = Callable[[Any, float], bool]  # returns whether only a deadline has moved
+OpenSocket = Callable[[int, int, int], socket.socket]  # with family, type and protocol
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +72,11 @@ def allow_absent_source(sock: socket.socket) -> None:
 class Sender:
     """Sends packets from one interface. Raises OSError."""
 
-    def __init__(self, endpoint: Endpoint, ttl: int | None) -> None:
+    def __init__(self, endpoint: Endpoint, ttl: int | None, open_socket: OpenSocket) -> None:
         self.endpoint = endpoint
         is_ipv4 = endpoint.family is Family.INET
         protocol = socket.IPPROTO_RAW if is_ipv4 else PROTOCOL_VRRP
-        self._socket = socket.socket(endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+        self._socket = open_socket(endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
         try:
             _bind_to_device(self._socket, endpoint.interface)
             if is_ipv4:
@@ -128,7 +129,9 @@ class Receiver:
     A master repeats its advert. If `on_packet` returns a value, `on_repeated` gets it for each
     equal packet: that needs neither parsing nor checks."""
 
-    def __init__(self, endpoint: Endpoint, on_packet: OnPacket, on_repeated: OnRepeated) -> None:
+    def __init__(
+        self, endpoint: Endpoint, on_packet: OnPacket, on_repeated: OnRepeated, open_socket: OpenSocket
+    ) -> None:
         self.endpoint = endpoint
         self.on_packet = on_packet
         self.on_repeated = on_repeated
@@ -136,9 +139,7 @@ class Receiver:
         self.arrived_at = 0.0  # time of the event loop, for the packets that are being read
         self.is_unchanged = False  # by the last packet
         self.read_one = self._read_ipv4 if endpoint.family is Family.INET else self._read_ipv6
-        self._socket = socket.socket(
-            endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, endpoint.protocol
-        )
+        self._socket = open_socket(endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, endpoint.protocol)
         try:
             _bind_to_device(self._socket, endpoint.interface)
             if endpoint.family is Family.INET:

@@ -8,7 +8,7 @@ from typing import Final
 
 from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.adverts.paced_reader import PacedReader
-from keepalive_py.vrrp.adverts.sockets import Endpoint, OnRepeated, Receiver, Sender
+from keepalive_py.vrrp.adverts.sockets import Endpoint, OnRepeated, OpenSocket, Receiver, Sender
 from keepalive_py.vrrp.protocol.checks import Packet
 from keepalive_py.vrrp.protocol.settings import Authentication, RouterSettings
 from keepalive_py.vrrp.protocol.trailers import next_sequence
@@ -97,7 +97,10 @@ class AdvertWriter:
 class Transport:
     """The sockets, by endpoint. They are opened when first needed, and closed by `keep`."""
 
-    def __init__(self, on_packet: OnPacket, on_repeated: OnRepeated, warn: Warn) -> None:
+    def __init__(
+        self, on_packet: OnPacket, on_repeated: OnRepeated, warn: Warn, open_socket: OpenSocket
+    ) -> None:
+        self._open_socket = open_socket
         self._on_packet = on_packet
         self._on_repeated = on_repeated
         self._warn = warn
@@ -109,12 +112,13 @@ class Transport:
         if endpoint in self.readers:
             return ""
         try:
-            sender = Sender(endpoint, ttl)
+            sender = Sender(endpoint, ttl, self._open_socket)
             try:
                 receiver = Receiver(
                     endpoint,
                     lambda router, packet, now: self._on_packet(endpoint, router, packet, now),
                     self._on_repeated,
+                    self._open_socket,
                 )
             except OSError:
                 sender.close()

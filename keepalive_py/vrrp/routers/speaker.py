@@ -6,6 +6,7 @@ After each event `evaluate` computes faults and priorities anew, and the states 
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
@@ -15,6 +16,7 @@ from keepalive_py.net import Family
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.actions import HostChanged, InstanceStateLost, InterfaceEvent, InterfaceState
 from keepalive_py.vrrp.adverts.exchange import AdvertExchange
+from keepalive_py.vrrp.adverts.sockets import OpenSocket
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.groups import SyncGroup, group_state
 from keepalive_py.vrrp.protocol.settings import RouterSettings, match_routers
@@ -35,14 +37,19 @@ SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 class Speaker:
     """`interfaces` sets addresses, `notify` sends messages to the main process."""
 
-    def __init__(self, interfaces: InterfaceState, notify: Callable[[object], None]) -> None:
+    def __init__(
+        self,
+        interfaces: InterfaceState,
+        notify: Callable[[object], None],
+        open_socket: OpenSocket = socket.socket,
+    ) -> None:
         self.interfaces = interfaces
         self.notify = notify
         self.settings = VrrpSettings()
         self.ports: dict[str, Port] = {}
         self.groups: dict[str, SyncGroup] = {}
         self.values: dict[TrackedObject, int] = {}
-        self.adverts = AdvertExchange(interfaces, notify)
+        self.adverts = AdvertExchange(interfaces, notify, open_socket)
         self.links = LinkStates(interfaces, self.on_interface_event)
         self.yielding: Mapping[str, str] = {}
         self.starts_at = 0.0

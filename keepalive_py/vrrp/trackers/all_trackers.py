@@ -10,6 +10,7 @@ from keepalive_py.config.model import Config, TrackFile, VirtualServer
 from keepalive_py.health.verdict import Passed, Unknown, Verdict
 from keepalive_py.probing.children import Launcher
 from keepalive_py.system import log
+from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 from keepalive_py.vrrp.trackers.processes import ProcessTrackers
@@ -31,7 +32,7 @@ OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
 class AllTrackers:
     """`values` has the latest results; `on_values` gets the new ones."""
 
-    def __init__(self, loop: Any, launcher: Launcher, on_values: OnValues) -> None:
+    def __init__(self, loop: Any, launcher: Launcher, on_values: OnValues, host: VrrpHost) -> None:
         self.values: dict[TrackedObject, int] = {}
         self._on_values = on_values
         self._services: Callable[[], Iterable[ServiceState]] = tuple
@@ -39,7 +40,9 @@ class AllTrackers:
         self._unchecked: dict[str, float] = {}  # services with an inherited result, and until when it counts
         self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(launcher, lambda name, value: self._set("script", name, value))
-        self._processes = ProcessTrackers(lambda name, value: self._set("process", name, value))
+        self._processes = ProcessTrackers(
+            lambda name, value: self._set("process", name, value), host.read_command_lines
+        )
         self._loop = loop
         self._files: Watch | None = None  # from the first tracked file on
 

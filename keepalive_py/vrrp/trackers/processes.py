@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
@@ -64,7 +63,8 @@ def is_match(tracker: ProcessTracker, wanted: list[str], arguments: list[str]) -
 class ProcessTrackers:
     """All processes that instances or groups track."""
 
-    def __init__(self, on_value: OnValue) -> None:
+    def __init__(self, on_value: OnValue, read: Callable[[], list[tuple[str, list[str]]]]) -> None:
+        self._read = read
         self._on_value = on_value
         self._trackers: Mapping[str, ProcessTracker] = {}
         self._values: dict[str, int] = {}
@@ -88,7 +88,7 @@ class ProcessTrackers:
         while True:
             with log.guard("vrrp_track_process"):
                 try:
-                    self._evaluate(await asyncio.to_thread(read_command_lines), time.monotonic())
+                    self._evaluate(await asyncio.to_thread(self._read), asyncio.get_running_loop().time())
                 except OSError as error:
                     log.warn_ratelimited(f"Cannot read /proc: {error.strerror}; keeping the tracked state")
             await asyncio.sleep(INTERVAL)

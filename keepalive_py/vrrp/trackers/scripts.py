@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.blocks.vrrp.script import TrackScript
-from keepalive_py.probing.children import Child, Launcher, Outcome
+from keepalive_py.probing.children import Launcher, Outcome, Started
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import log
 
@@ -29,7 +29,7 @@ class ScriptRun:
         self._has_result = False
         self._streak = 0
         self._status = 0
-        self._child: Child | None = None
+        self._child: Started | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     @property

@@ -135,7 +135,7 @@ def test_ha_suspend_follows_the_addresses(home: Namespace) -> None:
     seen: list[frozenset[object]] = []
 
     async def follow() -> None:
-        watch = AddressWatch(seen.append)
+        watch = AddressWatch(seen.append, Rtnetlink())
         await watch.start()
         assert ip_address("127.0.0.1") in watch.known
         for change, present in (("add", True), ("del", False)):

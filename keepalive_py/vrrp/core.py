@@ -1,0 +1,69 @@
+"""The part of the VRRP process that is the same on Linux and on the simulated host of the test kit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.adverts.sockets import OpenSocket
+from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
+from keepalive_py.vrrp.interface.kernel import Kernel
+from keepalive_py.vrrp.protocol.states import RouterState, Statistics
+from keepalive_py.vrrp.routers.speaker import Speaker
+from keepalive_py.vrrp.routers.status import describe_instances, details, links, set_routes
+
+__all__ = ["VrrpCore"]
+
+
+class VrrpCore:
+    """The routers and their interfaces, and what the messages of the main process do with them. They reach
+    the host through `kernel` and `open_socket` alone. `send` takes messages for the main process."""
+
+    def __init__(self, send: Callable[[object], None], kernel: Kernel, open_socket: OpenSocket) -> None:
+        self.send = send
+        self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), kernel)
+        self.speaker: Speaker = Speaker(self.interfaces, self._notify, open_socket)
+
+    def handle(self, message: object) -> None:
+        if isinstance(message, messages.Heartbeat):
+            self.send(message)
+        elif isinstance(message, messages.Configure):
+            self._configure(message)
+        elif isinstance(message, messages.TrackerValues):
+            self.speaker.on_values(message.values)
+        elif isinstance(message, messages.YieldMastership):
+            self.speaker.yield_mastership(message.reasons)
+        elif isinstance(message, messages.SendGratuitous):
+            port = self.speaker.ports.get(message.instance)
+            if port is not None and port.router.state is RouterState.MASTER:
+                port.router.host.send_gratuitous(port.router, 1)
+        elif isinstance(message, messages.RequestStatus):
+            self._send_status(message)
+
+    async def close(self, *, keep: bool) -> None:
+        """Give up all addresses, unless `keep`."""
+        if not keep:
+            self.speaker.stop()
+        await self.interfaces.close(keep=keep)
+
+    def _configure(self, message: messages.Configure) -> None:
+        self.speaker.configure(message)
+
+    def _notify(self, message: object) -> None:
+        self.send(message)
+
+    def _send_status(self, request: messages.RequestStatus) -> None:
+        speaker, now = self.speaker, asyncio.get_running_loop().time()
+        groups = {name: group.state.name for name, group in speaker.groups.items()}
+        instances = describe_instances(speaker, now)
+        if request.for_dump:
+            for name, port in speaker.ports.items():
+                instances[name] = {**instances[name], **details(port, speaker, self.interfaces)}
+            host = links(self.interfaces), set_routes(self.interfaces)
+            self.send(messages.Dump(messages.Status(instances, groups), *host, dict(speaker.adverts.errors)))
+        else:
+            self.send(messages.Status(instances, groups))
+        if request.clears_statistics:
+            for port in speaker.ports.values():
+                port.router.statistics = Statistics()
