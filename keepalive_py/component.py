@@ -2,7 +2,7 @@
 
 The daemon holds an ordered list of components. It calls them on the event loop, one after the other, and
 logs an exception of one without disturbing the others. To add a feature, write a package with a component
-and add it to the list in `daemon/`.
+and add it to the list in `daemon/assembly.py`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,10 @@ class Component:
     """
 
     name: ClassVar[str]
+
+    async def reload_obstacle(self, config: Config) -> str:
+        """Return why a reload to `config` must be refused, or "". Change nothing."""
+        return ""
 
     async def prepare(self, config: Config) -> None:
         """Get ready for `config` while IPVS still has the table of the previous configuration."""

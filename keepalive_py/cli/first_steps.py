@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import gc
 
-from keepalive_py.system import background, identity, late_tls, process
+from keepalive_py.kernel import namespaces
+from keepalive_py.system import background, forked, identity, late_imports, process, upgrade
 from keepalive_py.system.options import Options
+from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE  # with most of what both need
 
 __all__ = ["first_steps"]
 
 
 def first_steps(options: Options) -> background.Starter | None:
     """Return the process that waits for a daemon in the background. Raises OSError."""
-    late_tls.import_asyncio()
-    from keepalive_py.kernel import namespaces
-    from keepalive_py.system import forked, upgrade
-    from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE  # with most of what both need
-
+    late_imports.guard()
     process.fill_standard_descriptors()
     starter = None if options.foreground or upgrade.is_taking_over() else background.leave_starter()
     if options.run_vrrp and options.role != "realserver":

@@ -13,7 +13,7 @@ from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.version import running_on, title
 from keepalive_py.config.model import GlobalDefs
-from keepalive_py.daemon.needs import needs_balancer
+from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.history import load_at_start
@@ -27,7 +27,6 @@ from keepalive_py.system.background import Starter, leave_starter
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
-from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
@@ -185,9 +184,7 @@ def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
         and options.serve_checkers
         and options.dataplane in ("auto", "ipvs", "nftables")
     )
-    if not balances or ready.config is None:
-        return {}
-    if not needs_balancer(ready.config, state_directory(options), options):
+    if not balances or ready.config is None or is_vrrp_only(ready.config, options):
         return {}
     from keepalive_py.dataplane.claims import claim_of
     from keepalive_py.dataplane.table_managers import find_conflicts

@@ -9,6 +9,7 @@ from typing import Final
 
 from keepalive_py.cli import start
 from keepalive_py.config.model import Config
+from keepalive_py.daemon import assembly, runtime
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
@@ -16,22 +17,13 @@ from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import namespaces
 from keepalive_py.plan.fwmarks import FwmarkSettings
+from keepalive_py.sessions.replication import component as replication
 from keepalive_py.system import upgrade
+from keepalive_py.vrrp import supervisor
 
 EXIT_REFUSED: Final = 2  # every release takes this as a refusal, and logs the last line of the output
-# A daemon imports these later, or in its other processes.
-LATE_IMPORTS: Final = (
-    "keepalive_py.control.http.server",
-    "keepalive_py.daemon.runtime",
-    "keepalive_py.daemon.balancer.assembly",
-    "keepalive_py.daemon.features",
-    "keepalive_py.daemon.control_backend",
-    "keepalive_py.daemon.status.dump_files",
-    "keepalive_py.vrrp.process",
-    "keepalive_py.sessions.replication.worker",
-    "pyroute2",
-    "structlog",
-)
+# All that a daemon imports, in any of its processes.
+MODULES: Final = (runtime.__name__, *assembly.LIBRARIES, supervisor.MODULE, replication.WORKER)
 
 
 def start_check(options: Options) -> int:
@@ -56,7 +48,7 @@ def rehearse(options: Options) -> None:
         namespaces.enter(name)
     start.refuse_second_manager(start.other_managers(options, ready), but_ours=True)
     asyncio.run(open_dataplane(options, ready.config))
-    for module in LATE_IMPORTS:
+    for module in MODULES:
         importlib.import_module(module)
 
 

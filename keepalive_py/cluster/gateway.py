@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.control.http.unix_socket import load
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
+from keepalive_py.system.late_imports import load
 
 if TYPE_CHECKING:
     from aiohttp import ClientResponse, ClientSession

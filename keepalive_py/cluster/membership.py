@@ -189,6 +189,11 @@ class Membership:
         for part in parts:
             yield from part.keys.problems(self._client.prefix)
 
+    @property
+    def etcd_error(self) -> str:
+        """Why this node does not follow etcd, or ""."""
+        return self._follower.error
+
     def status(self) -> Mapping[str, Any]:
         nodes, outage, newest = self._nodes.by_name, self._lock.outage, self._rollout.newest
         return {

@@ -16,6 +16,7 @@ import json
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -24,8 +25,8 @@ from keepalive_py.aliases import fields as aliases
 from keepalive_py.config.blocks.control import Webhook
 from keepalive_py.control.event_log import Entry, EventLog
 from keepalive_py.control.http.errors import LogFunction
-from keepalive_py.control.http.unix_socket import load
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.system.late_imports import load
 
 if TYPE_CHECKING:
     from aiohttp import ClientSession
@@ -185,8 +186,6 @@ async def post(session: ClientSession, url: str, body: bytes) -> None:
 
 def retry_after(value: str, now: float) -> float:
     """Return the seconds that the header asks for (RFC 9110 section 10.2.3); 0 if it is invalid."""
-    from email.utils import parsedate_to_datetime  # aiohttp has imported it by now
-
     try:
         seconds = float(value) if value.isdecimal() else parsedate_to_datetime(value).timestamp() - now
     except (ValueError, OverflowError):

@@ -1,29 +1,31 @@
-"""The components of the daemon as an ordered list. Those that not every node needs are in
-`balancer.assembly` and `features`."""
+"""An ordered list of components, and the parts that every node has. `assembly` has all the others."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
+from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
+from keepalive_py.daemon.stored_data import StoredData
+from keepalive_py.dataclasses import dataclass, fields
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
-from keepalive_py.probing.children import Launcher
+from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.vrrp.component import VrrpComponent, VrrpOptions
+from keepalive_py.vrrp.component import VrrpComponent
 
 if TYPE_CHECKING:
     from keepalive_py.health.events import Event
 
-__all__ = ["Components", "create_components"]
+__all__ = ["BasicParts", "Components"]
 
 C = TypeVar("C", bound=Component)
 
@@ -31,47 +33,14 @@ C = TypeVar("C", bound=Component)
 class Components:
     """Calls each component in turn. An exception of one is logged and does not reach the others."""
 
-    def __init__(self) -> None:
-        self._components: list[Component] = []
-        self._add_late: Callable[[], None] | None = None
-        self._is_needed: Callable[[Config], bool] = lambda config: False
-        self._config: Config | None = None  # that the components run with
-        self._completing = asyncio.Lock()
+    def __init__(self, *components: Component) -> None:
+        self._components = list(components)
 
     def add(self, *components: Component) -> None:
         self._components += components
 
-    def insert(self, *components: Component, before: Component) -> None:
-        """A round of calls that has begun does not include them."""
-        place = self._components.index(before)
-        self._components = [*self._components[:place], *components, *self._components[place:]]
-
-    def add_late(self, add: Callable[[], None], is_needed: Callable[[Config], bool]) -> None:
-        """Call `add`, which inserts more components, for the first configuration that needs them or the first
-        reader of the status."""
-        self._add_late, self._is_needed = add, is_needed
-
-    async def complete(self) -> None:
-        """Add the late components, and bring them to the state of the others. Raises ImportError."""
-        async with self._completing:
-            if self._add_late is None:
-                return
-            known = list(self)
-            self._add_late()
-            self._add_late = None
-            if self._config is not None:
-                late = self.without(known)
-                await late.prepare(self._config)
-                await late.configure(self._config)
-
-    def without(self, known: Sequence[Component]) -> Components:
-        others = Components()
-        others.add(*(each for each in self if each not in known))
-        return others
-
     async def refresh(self) -> None:
         """Get ready for `status` and `problems`."""
-        await self.complete()
         for component in self:
             with log.guard(component.name):
                 await component.refresh()
@@ -83,15 +52,19 @@ class Components:
         """Return the component of this class. Raises StopIteration."""
         return next(component for component in self if isinstance(component, kind))
 
+    async def reload_obstacle(self, config: Config) -> str:
+        """Return the first objection to a reload, or ""."""
+        for component in self:
+            if why := await component.reload_obstacle(config):
+                return why
+        return ""
+
     async def prepare(self, config: Config) -> None:
-        if self._completing.locked() or (self._add_late is not None and self._is_needed(config)):
-            await self.complete()
         for component in self:
             with log.guard(component.name):
                 await component.prepare(config)
 
     async def configure(self, config: Config) -> None:
-        self._config = config
         for component in self:
             with log.guard(component.name):
                 await component.configure(config)
@@ -140,23 +113,25 @@ class Components:
                 await component.close(keep_table=keep_table)
 
 
-def create_components(
-    event_log: EventLog,
-    launcher: Launcher,
-    notifier: Notifier,
-    state: StateDirectory,
-    request_reload: Callable[[], None],
-    vrrp_options: VrrpOptions,
-) -> list[Component]:
-    """Return the components that every node has, in the order in which they start."""
-    node = Node(state)
-    vrrp = VrrpComponent(event_log, notifier, launcher, vrrp_options, node)
-    node.holders.append(vrrp)
-    return [
-        node,
-        vrrp,
-        ReloadTimeFile(request_reload),
-        AutoPriority(),
-        # After all that cause events: its scripts and mails are the last to end.
-        notifier,
-    ]
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BasicParts:
+    """`started_at` is Unix time, which may be changed; `started_monotonic` gives the uptime."""
+
+    started_at: float
+    started_monotonic: float
+    state: StateDirectory
+    event_log: EventLog
+    engine: Engine
+    node: Node
+    vrrp: VrrpComponent
+    reload_time: ReloadTimeFile
+    auto_priority: AutoPriority
+    notifier: Notifier
+    watch: ConfigWatch
+    stored_data: StoredData
+    control_socket: ControlSocketService
+
+    def components(self) -> Components:
+        """Return those of a node that only runs VRRP. Their order is the same as in `assembly`."""
+        parts = (getattr(self, field.name) for field in fields(self))
+        return Components(*(part for part in parts if isinstance(part, Component)))

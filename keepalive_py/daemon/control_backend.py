@@ -23,8 +23,6 @@ from keepalive_py.control.http.errors import ApiError, unavailable
 from keepalive_py.control.http.json_rows import encode_rows
 from keepalive_py.control.http.response_cache import ResponseCache
 from keepalive_py.control.metrics import Exposition, config_metrics, daemon_metrics, service_metrics
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
@@ -57,23 +55,19 @@ MAX_COUNTER_AGE: Final = 1.0  # seconds
 
 
 class ControlBackend:
-    """Implements `control.backend.Backend`. `started_at`: start of the daemon, in Unix time."""
+    """Implements `control.backend.Backend`. `started`: start of the daemon on the monotonic clock."""
 
     def __init__(
-        self,
-        balancer: LoadBalancer,
-        components: Components,
-        configurations: ConfigRequests,
-        started_at: float = 0.0,
+        self, context: SnapshotContext, configurations: ConfigRequests, config_source: Json, started: float
     ) -> None:
         self.response_cache = ResponseCache()
         self.webhooks: Callable[[], Mapping[str, Any]] = dict
-        self.config_source: Json = {}
-        self._balancer = balancer
-        self._components = components
+        self.config_source = config_source
+        self._balancer = context.balancer
+        self._components = context.components
         self._configurations = configurations
-        self._context = SnapshotContext(balancer, components, started_at)
-        self._started = time.monotonic()  # the time of day may be changed
+        self._context = context
+        self._started = started
         self._counters_read_at = 0.0
 
     @property
@@ -240,16 +234,17 @@ class ControlBackend:
 
     def _stop_obstacle(self) -> str:
         """Return why this node should not stop now, or ""."""
-        membership, replication = self._membership, self._components.status()[SessionReplicator.name]
+        membership = self._membership
         if membership is None:
             return ""
         try:
             self._check_departure(membership)
         except ApiError as error:
             return error.message
-        if replication and not replication["can_stop"]:
-            return "no other node has copies of all its connections"
-        return f"etcd is not reachable: {lost}" if (lost := membership.status()["error"]) else ""
+        lost = membership.etcd_error
+        return self._components.get(SessionReplicator).stop_obstacle or (
+            lost and f"etcd is not reachable: {lost}"
+        )
 
     @property
     def _membership(self) -> Membership | None:

@@ -9,7 +9,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.net import Family
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import late_imports, log
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.component import VrrpComponent
 
@@ -28,6 +28,10 @@ class DbusComponent(Component):
         self._is_reloading = False
         self._missing: Problem | None = None
         vrrp.observers.append(self._on_vrrp)
+
+    async def reload_obstacle(self, config: Config) -> str:
+        """D-Bus is imported when it is enabled, because its library is optional."""
+        return late_imports.obstacle() if config.global_defs.enable_dbus and self._service is None else ""
 
     async def prepare(self, config: Config) -> None:
         defs = config.global_defs

@@ -1,52 +1,48 @@
-"""Which parts of the daemon a configuration needs. A node that only runs VRRP loads neither of them.
-
-A part is also needed to undo what an earlier run has left. Any file in the state directory counts as that,
-unless it is listed here.
-"""
+"""Whether a node only runs VRRP. Such a node starts without the parts of `assembly`."""
 
 from __future__ import annotations
 
-from typing import Final
-
+from keepalive_py.config.blocks.global_defs.ipvs import IpvsSettings
+from keepalive_py.config.blocks.global_defs.monitoring import MonitoringSettings
+from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.daemon.options import Options
-from keepalive_py.system import succession
-from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.daemon.reload.generations import Generations
+from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, without_vrrp
+from keepalive_py.dataclasses import fields, replace
+from keepalive_py.system.state_directory import state_directory
 
-__all__ = ["needs_balancer", "needs_features"]
-
-BASIC_BLOCKS: Final = frozenset({"control", "webhook"})
-BASIC_FILES: Final = ("config", "drains.", "health.", "vrrp")  # as they begin
-BALANCER_FILES: Final = ("overrides.", "owned_services.")
-IPVS_SETTINGS: Final = (
-    "lvs_flush", "lvs_flush_on_stop", "lvs_move_flows", "lvs_sync_daemon", "lvs_timeouts",
-    "net_namespace_ipvs", "nftables_ipvs",
-)  # fmt: skip
+__all__ = ["is_vrrp_only", "starts_vrrp_only"]
 
 
-def needs_features(config: Config, state: StateDirectory) -> bool:
-    """Tell whether the components of `daemon.features` may have work."""
-    return bool(
-        config.virtual_servers
-        or config.local_address_groups
-        or config.extensions.keys() - BASIC_BLOCKS
-        or not all(name.startswith(BASIC_FILES + BALANCER_FILES) for name in state.names())
-    )
-
-
-def needs_balancer(config: Config, state: StateDirectory, options: Options) -> bool:
-    """Tell whether the load balancer may have work. It has the dataplane, tracked files and BFD."""
+def is_vrrp_only(config: Config, options: Options) -> bool:
+    """Tell whether the configuration has VRRP, and nothing for the load balancer or another feature."""
     settings, defaults = config.global_defs, GlobalDefs()
-    return bool(
-        needs_features(config, state)
-        or not config.vrrp_instances
-        or options.dataplane != "auto"
-        or any(getattr(settings, name) != getattr(defaults, name) for name in IPVS_SETTINGS)
+    rest = replace(
+        without_vrrp(config), global_defs=defaults, vrrp_scripts={}, vrrp_processes={}, track_groups={},
+        garp_groups=(), link_delays=(),
+    )  # fmt: skip
+    return bool(config.vrrp_instances) and not (
+        rest != Config()
+        or any(
+            getattr(settings, field.name) != getattr(defaults, field.name)
+            for field in (*fields(IpvsSettings), *fields(MonitoringSettings))
+        )
+        or settings.net_namespace_ipvs is not None
         or any(each.sync_daemon_interface for each in config.vrrp_instances.values())
-        or config.track_files
-        or config.bfd_instances
-        or succession.is_waiting("BFD")
+        or options.dataplane != "auto"
         or options.snmp
-        or settings.snmp_parts()
-        or any(name.startswith(BALANCER_FILES) for name in state.names())
     )
+
+
+def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
+    """The configuration that ran last counts, too: what it has left on the host must be undone."""
+    if loaded.config is None or not is_vrrp_only(loaded.config, options):
+        return False
+    generations = Generations(state_directory(options, read_only=True))
+    last = generations.newest()
+    if last is None or last.digest == loaded.capture.digest:
+        return True
+    texts = generations.texts(last.number)
+    former = None if texts is None else read_recorded(options, texts, KnownBlocks())[0].config
+    return former is not None and is_vrrp_only(former, options)

@@ -3,42 +3,54 @@
 from __future__ import annotations
 
 import asyncio
+from typing import ClassVar
 
+from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS
+from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.claims import Claim, claim_of
 from keepalive_py.dataplane.table_managers import OURS, TableManaged, TableMark, find_conflicts
 from keepalive_py.system import log
 
 
-class TableClaim:
-    """`namespace` None is that of the process. `dataplane` is the name of the dataplane."""
+class TableClaim(Component):
+    """`dataplane` is its name. Only those of the kernel have a table that others could share."""
 
-    def __init__(self, namespace: str | None, dataplane: str) -> None:
-        self._namespace = namespace
-        self._in_ipvs = dataplane == IPVS
+    name: ClassVar[str] = "table claim"
+
+    def __init__(self, config: Config, dataplane: str) -> None:
+        self._namespace = config.global_defs.net_namespace_ipvs
+        self._dataplane = dataplane
         self._claim = Claim()
         self._mark: TableMark | None = None
 
     async def start(self, config: Config) -> None:
         """Raises TableManaged if another daemon with a conflicting claim started at the same moment."""
-        await self.follow(config)
-        conflicts = await asyncio.to_thread(find_conflicts, self._claim, self._namespace, only=OURS)
-        if conflicts:
+        await self.configure(config)
+        if self._claim and (
+            conflicts := await asyncio.to_thread(find_conflicts, self._claim, self._namespace, only=OURS)
+        ):
             raise TableManaged(conflicts)
 
-    async def obstacle(self, config: Config) -> str:
+    async def _claim_of(self, config: Config) -> Claim:
+        if self._dataplane not in (IPVS, NFTABLES):
+            return Claim()
+        return await asyncio.to_thread(claim_of, config, in_ipvs=self._dataplane == IPVS)
+
+    async def reload_obstacle(self, config: Config) -> str:
         """Return the conflict that a reload would cause, or ""."""
-        claim = await asyncio.to_thread(claim_of, config, in_ipvs=self._in_ipvs)
+        claim = await self._claim_of(config)
         added = Claim(claim.services - self._claim.services, "" if self._claim.whole else claim.whole)
+        if not added:
+            return ""
         conflicts = await asyncio.to_thread(find_conflicts, added, self._namespace, own=self._claim)
         return str(TableManaged(conflicts)) if conflicts else ""
 
-    async def follow(self, config: Config) -> None:
+    async def configure(self, config: Config) -> None:
         """Tell other daemons what this configuration uses."""
-        self._claim = await asyncio.to_thread(claim_of, config, in_ipvs=self._in_ipvs)
+        self._claim = await self._claim_of(config)
         if not self._claim:
-            self.close()
+            self.give_up()
         elif self._mark is None:
             try:
                 self._mark = TableMark(lambda: self._claim, self._namespace)
@@ -56,7 +68,7 @@ class TableClaim:
             return bool(others)
         return True
 
-    def close(self) -> None:
+    def give_up(self) -> None:
         if self._mark is not None:
             self._mark.close()
             self._mark = None

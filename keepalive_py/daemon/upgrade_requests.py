@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+import contextlib
+from collections.abc import Awaitable, Callable
 
-from keepalive_py.component import Component
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
+from keepalive_py.system.late_imports import ProgramReplaced
 
 
 class UpgradeRequests:
@@ -18,12 +19,7 @@ class UpgradeRequests:
         self.is_accepted = False
         self._stopping = stopping
 
-    async def serve(
-        self,
-        reloader: Reloader,
-        wait_turn: Callable[[], Awaitable[None]],
-        components: Iterable[Component] = (),
-    ) -> None:
+    async def serve(self, reloader: Reloader, wait_turn: Callable[[], Awaitable[None]]) -> None:
         """Refuse an upgrade if the new program or the present configuration has errors.
 
         `wait_turn` returns when no other node of the cluster is upgraded."""
@@ -32,17 +28,25 @@ class UpgradeRequests:
             self.requested.clear()
             log.info("Upgrading ...")
             try:
-                why = reloader.rejection_reason(await reloader.load()) or await upgrade.obstacle()
-                for component in components:
-                    why = why or await component.prepare_upgrade()
+                why = await _obstacle(reloader)
+                if not why:
+                    with log.guard("the cluster"):
+                        await wait_turn()
             except Exception as error:  # the boundary: a bug must not end the load balancer
                 log.internal_error("upgrade", error)
                 continue
-            if not why:
-                with log.guard("the cluster"):
-                    await wait_turn()
             if why:
                 log.logger.error(f"Upgrade refused, the running daemon stays: {why}", kind="upgrade_refused")
             else:
                 self.is_accepted = True
                 self._stopping.set()
+
+
+async def _obstacle(reloader: Reloader) -> str:
+    why = ""
+    with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
+        why = reloader.rejection_reason(await reloader.load())
+    why = why or await upgrade.obstacle()
+    for component in reloader.components:
+        why = why or await component.prepare_upgrade()
+    return why

@@ -32,10 +32,15 @@ from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import nftables
+from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
+from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs_socket import IPVS_FEATURES
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
 from keepalive_py.system.log import NO_RESOURCES
@@ -59,22 +64,15 @@ FACTORIES: Mapping[str, Factory] = {
 
 
 def _ipvs(namespace: str | None) -> Dataplane:
-    from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
-
     return FullnatSnatDataplane(namespace=namespace)
 
 
 def _nftables(namespace: str | None) -> Dataplane:
-    from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
-
     return NftablesDataplane(namespace=namespace)
 
 
 def in_use(namespace: str | None = None) -> str:
     """Return the name of the dataplane that has the services of the kernel, for a reader without a daemon."""
-    from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
-    from keepalive_py.kernel.nft_socket import has_table
-
     return NFTABLES if has_table(SERVICES_TABLE, namespace) else IPVS
 
 
@@ -160,8 +158,6 @@ async def _with_fwmarks(
     """Serve groups by fwmark if possible, else by address."""
     if marks is None or dataplane.name != "ipvs":
         return dataplane
-    from keepalive_py.dataplane.fwmark import FwmarkDataplane
-
     with_marks = FwmarkDataplane(dataplane, marks, namespace=namespace)
     try:
         await with_marks.open()

@@ -11,8 +11,10 @@ from keepalive_py.dataplane import IPVS, nftables
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before
 from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel.codecs.nft_objects import TableCodec
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.nft_socket import has_table
@@ -63,9 +65,6 @@ async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
     """Its connections go on while any chain of NAT is left, as with FULLNAT."""
     if not has_table(SERVICES_TABLE, namespace):
         return []
-    from keepalive_py.dataplane.nftables.table import ServiceTable
-    from keepalive_py.kernel.codecs.nft_objects import TableCodec
-
     with contextlib.closing(ServiceTable(namespace)) as table:
         keys = list(table.read().services)
         table.transact([*TableCodec(nftables.FLOW_TABLE).deletion(), *table.codec.deletion()])

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.dataplane.interface import StepError
@@ -94,6 +94,13 @@ class StepErrorLog:
         self.on_error: Callable[[str, str], None] = lambda reason, text: None
         self.logged: dict[tuple[Step, int], StepError] = {}
         self._refused_in_pass: set[tuple[Step, int]] = set()  # since `begin_pass`
+
+    def first_new(self, known: Collection[tuple[Step, int]]) -> str:
+        """Describe a refusal that is not `known`, or return "". A refused service comes before its real
+        servers, which are refused because of it."""
+        new = [entry for entry in self.logged if entry not in known]
+        new.sort(key=lambda entry: (not isinstance(entry[0], AddService | EditService), str(entry[0])))
+        return f"{new[0][0]}: {os.strerror(new[0][1])}" if new else ""
 
     def begin_pass(self) -> None:
         """Begin a comparison of the whole table, in which all missing steps are tried."""

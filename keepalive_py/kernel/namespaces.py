@@ -19,6 +19,7 @@ import struct
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from keepalive_py.errors import FeatureMissing
@@ -79,8 +80,6 @@ def thread_net() -> Path:
     """Return the directory with the tables of the calling thread's namespace, which may not be that of the
     process. Linux 3.10 has neither `/proc/thread-self` nor a `net` below `task`; there the number of the
     thread is used, which is right only in a /proc of our own PID namespace."""
-    from pathlib import Path  # a node that only runs VRRP does without it
-
     own = Path("/proc/thread-self/net")
     return own if own.exists() else Path(f"/proc/{threading.get_native_id()}/net")
 

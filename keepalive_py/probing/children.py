@@ -16,6 +16,7 @@ import errno
 import grp
 import os
 import pwd
+import shutil
 import signal
 import stat
 import subprocess
@@ -178,8 +179,6 @@ class Launcher:
 @cache
 def coreutils_chroot() -> str | None:
     """Return the path of chroot(1) if it knows the options used here and the daemon has CAP_SYS_CHROOT."""
-    import shutil  # with its modules for compression, which a node without such scripts does not need
-
     path = shutil.which("chroot")
     if path is None:
         return None

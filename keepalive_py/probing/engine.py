@@ -13,8 +13,11 @@ from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
+from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
+from keepalive_py.probing.packets.half_open import HalfOpenSockets
+from keepalive_py.probing.packets.pings import Pings
 from keepalive_py.probing.reactor import MAX_EVENTS, Loop, Reactor
 from keepalive_py.probing.ring import Ring
 from keepalive_py.probing.statistics import Statistics
@@ -92,20 +95,14 @@ class Engine:
 
     @cached_property
     def pings(self) -> Pings:
-        from keepalive_py.probing.packets.pings import Pings
-
         return Pings(self.reactor)
 
     @cached_property
     def half_open(self) -> HalfOpenSockets:
-        from keepalive_py.probing.packets.half_open import HalfOpenSockets
-
         return HalfOpenSockets(self.reactor)
 
     @cached_property
     def calculator(self) -> Calculator:
-        from keepalive_py.probing.calculator import Calculator
-
         return Calculator(self.reactor)
 
     def attach(self, loop: Loop) -> None:

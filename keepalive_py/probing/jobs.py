@@ -11,6 +11,7 @@ from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
+from keepalive_py.probing.probe import ProbeRun
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, TICK
 from keepalive_py.probing.statistics import Statistics
 
@@ -90,8 +91,6 @@ class Job:
             self.arguments = (config, checker.memory(config))
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
         self.subscriptions: list[Subscription] = []
-        from keepalive_py.probing.probe import ProbeRun  # an engine that only runs scripts needs no probes
-
         self.probe_run = ProbeRun(scheduler, self.on_finished)
         self.running = False
         self.queued = False

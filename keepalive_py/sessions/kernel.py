@@ -20,6 +20,7 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Receiv
 from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.nftables import read_services
 from keepalive_py.sessions.proc import Services, parse, parse_services
 
 # Below `namespaces.thread_net`.
@@ -37,8 +38,6 @@ def services() -> Services:
     """Return the services of IPVS or nftables, and the number of connections of each real server. Raises
     FeatureMissing."""
     if has_table(SERVICES_TABLE):
-        from keepalive_py.sessions.nftables import read_services
-
         return read_services(conntrack_entries()[0])
     try:
         with (namespaces.thread_net() / SERVICES).open() as lines:

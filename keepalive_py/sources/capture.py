@@ -12,7 +12,6 @@ from typing import Any
 
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.sources.digests import sha256_hex
 from keepalive_py.sources.registered import TemplateInputs
 
 __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
@@ -34,11 +33,14 @@ class ConfigSnapshot:
     @cached_property
     def digest(self) -> str:
         """Hash the files and their names, in hexadecimal."""
-        parts = []
+        import hashlib  # `-t` needs no OpenSSL
+
+        digest = hashlib.sha256()
         for path, text in sorted(self.texts.items()):
             name = path.encode("utf-8", "surrogateescape")
-            parts += [b"%d %b %d " % (len(name), name, len(text)), text]
-        return sha256_hex(parts)[:16]
+            digest.update(b"%d %b %d " % (len(name), name, len(text)))
+            digest.update(text)
+        return digest.hexdigest()[:16]
 
     def as_json(self) -> dict[str, Any]:
         """Convert to JSON values. Bytes that are not UTF-8 become lone surrogates."""

@@ -1,4 +1,7 @@
-"""Log lines of the daemon: events with the texts of keepalived, and its own messages."""
+"""Log lines of the daemon: events with the texts of keepalived, and its own messages.
+
+A line about a `service`, `server`, `instance`, `address`, `interface` or `peer` carries it as a field.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +9,17 @@ import asyncio
 import contextlib
 import errno
 import math
-import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from typing import Final
+
+import structlog
+from structlog.typing import FilteringBoundLogger
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.health.verdict import Reason
-
-if TYPE_CHECKING:
-    from keepalive_py.health.events import Event
 
 SECURITY_CODE = "script-security"
 OWN_CODE = "own-keyword"
@@ -27,63 +28,10 @@ NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errn
 REPEAT_INTERVAL: Final = 60.0  # s after which the same problem is logged again
 
 LEVELS: Final = {Severity.NOTE: "info", Severity.WARNING: "warning", Severity.ERROR: "error"}
-INFO, DEBUG = 20, 10  # the numbers of the logging module
 MAX_SUBJECTS: Final = 1000  # of each LogOnce
 internal_errors: Counter[str] = Counter()  # since the start, by part of the program
 
-Output = Callable[[str, str, dict[str, object]], None]  # level, text, fields
-
-
-class Logger:
-    """structlog's logger, with a method for each level.
-
-    structlog takes 1.2 MB, and only a node with a load balancer imports it. Until then a line goes straight
-    to the function that is structlog's last processor afterwards."""
-
-    def __init__(self) -> None:
-        self._output: Output | None = None
-        self._is_detailed = False
-        self._structlog: Any = None
-
-    def send_to(self, output: Output, *, is_detailed: bool) -> None:
-        """`is_detailed` includes the level `debug`."""
-        self._output, self._is_detailed = output, is_detailed
-        if "structlog" in sys.modules:
-            self._configure_structlog()
-
-    def use_structlog(self) -> None:
-        if self._structlog is None:
-            self._configure_structlog()
-
-    def _configure_structlog(self) -> None:
-        import structlog
-
-        def finish(_logger: object, level: str, fields: Mapping[str, object]) -> NoReturn:
-            self._write(level, **fields)
-            raise structlog.DropEvent
-
-        if self._output is not None:
-            structlog.configure(
-                processors=[finish],
-                wrapper_class=structlog.make_filtering_bound_logger(DEBUG if self._is_detailed else INFO),
-                logger_factory=structlog.ReturnLoggerFactory(),
-                cache_logger_on_first_use=False,
-            )
-        self._structlog = structlog.get_logger()
-
-    def _write(self, level: str, /, event: object = "", **fields: object) -> None:
-        if self._output is not None and (level != "debug" or self._is_detailed):
-            self._output(level, str(event), fields)
-
-    def __getattr__(self, level: str) -> Any:
-        if self._structlog is None:
-            if self._output is not None and level in ("debug", "info", "warning", "error"):
-                return partial(self._write, level)
-            self.use_structlog()
-        return getattr(self._structlog, level)
-
-
-logger = Logger()
+logger: FilteringBoundLogger = structlog.get_logger()
 
 
 class LogOnce:
@@ -119,24 +67,12 @@ class LogOnce:
 _logged = LogOnce(REPEAT_INTERVAL)
 
 
-def log_events(events: Iterable[Event]) -> None:
-    # Other processes of the daemon log as well, and need not load the model of the configuration.
-    from keepalive_py.health.messages import event_messages
-    from keepalive_py.health.messages.event_fields import fields
-
-    for event in events:
-        with guard("the log"):
-            line = event_messages.log_line(event)
-            if line is not None:
-                logger.info(line, **fields(event))
+def info(text: str, **fields: object) -> None:
+    logger.info(text, **fields)
 
 
-def info(text: str) -> None:
-    logger.info(text)
-
-
-def warning(text: str) -> None:
-    logger.warning(text)
+def warning(text: str, **fields: object) -> None:
+    logger.warning(text, **fields)
 
 
 def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
@@ -178,10 +114,10 @@ def internal_error(where: str, error: BaseException | None) -> None:
     logger.error(f"internal error in {where}: {text}", kind="mistake")
 
 
-def warn_ratelimited(text: str) -> None:
+def warn_ratelimited(text: str, **fields: object) -> None:
     """Log a warning at most once per REPEAT_INTERVAL."""
     if _logged.is_new(text):
-        warning(text)
+        warning(text, **fields)
 
 
 def _origin(error: BaseException | None) -> tuple[str, int | None]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
-import json
 import os
 import select
 import socket
@@ -18,9 +17,7 @@ import time
 from collections.abc import Mapping
 from typing import Protocol
 
-from keepalive_py.aliases import fields as aliases
-from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.printable import printable
+from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import identity
 from keepalive_py.system.atomic_write import open_for_writing
 
@@ -34,28 +31,13 @@ FACILITIES = {"user": 1, "daemon": 3} | {f"local{n}": 16 + n for n in range(8)} 
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """A message. `time` is in seconds since the epoch; only the JSON form has the `fields`."""
+    """A rendered line. `time` is in seconds since the epoch; `body` is the `text`, or JSON with fields."""
 
     time: float
     level: str
     text: str
-    fields: Mapping[str, object] = field(default_factory=dict)
+    body: str
     sender: tuple[str, int] | None = None  # see `identity.SENDER`
-
-    def as_json(self) -> str:
-        from datetime import UTC, datetime  # the text form needs none
-
-        when = datetime.fromtimestamp(self.time, UTC).isoformat(timespec="microseconds")
-        line = {"time": when, "level": self.level, "message": self.text, **aliases.log_fields(self.fields)}
-        return json.dumps(line, default=str, ensure_ascii=False)
-
-    def body(self, form: str) -> str:
-        """Return one printable line without the time. A line break becomes ` | `, which keeps tracebacks
-        readable."""
-        text = self.as_json() if form == "json" else self.text
-        if text.isprintable():
-            return text
-        return printable(text.replace("\n", " | ").replace("\t", " "), limit=None)
 
 
 class LogHandler(Protocol):
@@ -230,7 +212,7 @@ class Console:
         self.journal = journal
 
     def write(self, line: LogLine) -> None:
-        text = line.body(self.form)
+        text = line.body
         if self.journal:
             text = f"<{SEVERITIES[line.level]}>{text}"
         elif self.form == "text":
@@ -256,7 +238,7 @@ class LogFile:
         self.descriptor = fresh
 
     def write(self, line: LogLine) -> None:
-        text = line.body(self.form)
+        text = line.body
         if self.form == "text":
             text = f"{time.ctime(line.time)}: {text}"
         with contextlib.suppress(OSError):
@@ -271,10 +253,9 @@ class LogFile:
 class Syslog:
     """Writes to the local syslog (RFC 3164, as /dev/log expects it)."""
 
-    def __init__(self, ident: str, facility: str, form: str, address: str = SYSLOG_SOCKET) -> None:
+    def __init__(self, ident: str, facility: str, address: str = SYSLOG_SOCKET) -> None:
         self.ident = ident
         self.facility = FACILITIES[facility]
-        self.form = form
         self._vrrp_pid = 0
         self.writer = SyslogSocket(address, self.header(time.time(), "warning").encode())
 
@@ -285,7 +266,7 @@ class Syslog:
 
     def write(self, line: LogLine) -> None:
         tag = self._tag_of_keepalived(line) if identity.command_line() else ""
-        self.writer.put(encode(self.header(line.time, line.level, tag) + line.body(self.form)))
+        self.writer.put(encode(self.header(line.time, line.level, tag) + line.body))
 
     def _tag_of_keepalived(self, line: LogLine) -> str:
         """Return the identifier and the pid of the process of keepalived that would write the line."""

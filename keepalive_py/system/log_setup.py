@@ -1,7 +1,6 @@
-"""The configuration of structlog: one front end, any number of log handlers.
+"""The configuration of structlog: a chain of processors renders each line once, for any number of handlers.
 
-`structlog.get_logger().info(text, kind=…, service=…, server=…, reason=…)`: the text form has the text alone,
-in the words of keepalived; the JSON form has the fields as well. A probe that changes nothing is not logged.
+The text form has the message alone, in the words of keepalived. The JSON form has the fields as well.
 """
 
 from __future__ import annotations
@@ -9,24 +8,31 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable
+from datetime import UTC, datetime
+from logging import DEBUG, INFO
 
-from keepalive_py.system import log
+import structlog
+from structlog.processors import EventRenamer, JSONRenderer
+from structlog.typing import EventDict, Processor
+
+from keepalive_py.aliases import fields as aliases
+from keepalive_py.printable import printable
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.log_handlers import Console, LogFile, LogHandler, LogLine, Syslog, is_journal
 from keepalive_py.system.options import Options
 
 
 class LogRouter:
-    """Passes each line to every handler."""
+    """The logger behind structlog. It passes each line to every handler."""
 
     def __init__(self) -> None:
         self.handlers: list[LogHandler] = []
 
-    def __call__(self, level: str, text: str, rest: dict[str, object]) -> None:
-        sender = rest.pop(SENDER, None)
-        line = LogLine(time.time(), level, text, rest, sender if isinstance(sender, tuple) else None)
+    def write(self, line: LogLine) -> None:
         for handler in self.handlers:
             handler.write(line)
+
+    debug = info = warning = error = critical = write
 
     def replace(self, handlers: Iterable[LogHandler]) -> None:
         self.close()
@@ -48,8 +54,58 @@ OUTPUTS = LogRouter()
 
 def configure(options: Options, ident: str, stderr: int = 2) -> None:
     """Set the log outputs of the command line. Raises OSError if a log file cannot be opened."""
-    log.logger.send_to(OUTPUTS, is_detailed=bool(options.log_detail))
+    structlog.configure(
+        processors=processors_for(options.log_format),
+        wrapper_class=structlog.make_filtering_bound_logger(DEBUG if options.log_detail else INFO),
+        logger_factory=lambda *_: OUTPUTS,
+    )
     OUTPUTS.replace(handlers_for(options, ident, stderr))
+
+
+def processors_for(form: str) -> list[Processor]:
+    rename = EventRenamer("message")
+    if form == "text":
+        return [rename, as_line(lambda _logger, _level, fields: fields["message"])]
+    return [
+        rename,
+        add_server_address,
+        add_former_names,
+        add_time_and_level,
+        as_line(JSONRenderer(default=str, ensure_ascii=False)),
+    ]
+
+
+def add_server_address(_logger: object, _level: str, fields: EventDict) -> EventDict:
+    """Add the address of a `server`, whether that is `ADDRESS`, `ADDRESS:PORT` or `[ADDRESS]:tcp:PORT`."""
+    if name := str(fields.get("server", "")):
+        if name.startswith("["):
+            name = name[1:].partition("]")[0]
+        fields["server_address"] = name.partition(":")[0] if name.count(":") == 1 else name
+    return fields
+
+
+def add_former_names(_logger: object, _level: str, fields: EventDict) -> EventDict:
+    return aliases.log_fields(fields)
+
+
+def add_time_and_level(_logger: object, level: str, fields: EventDict) -> EventDict:
+    """Put them in front, with the message."""
+    now = datetime.now(UTC).isoformat(timespec="microseconds")
+    return {"time": now, "level": level, "message": fields.pop("message"), **fields}
+
+
+def as_line(render: Processor) -> Processor:
+    """Return the last processor, which makes one printable line. A line break becomes ` | `, which keeps
+    tracebacks readable."""
+
+    def finish(logger: object, level: str, fields: EventDict) -> tuple[tuple[LogLine], dict[str, object]]:
+        sender = fields.pop(SENDER, None)
+        body = str(render(logger, level, fields))
+        if not body.isprintable():
+            body = printable(body.replace("\n", " | ").replace("\t", " "), limit=None)
+        return (LogLine(time.time(), level, str(fields["message"]), body, sender),), {}
+
+    return finish
 
 
 def handlers_for(options: Options, ident: str, stderr: int) -> list[LogHandler]:
@@ -62,7 +118,7 @@ def handlers_for(options: Options, ident: str, stderr: int) -> list[LogHandler]:
     if options.log_file is not None:
         handlers.append(LogFile(options.log_file, form))
     if options.log_syslog and not (on_console and journal):  # the journal would get each line twice
-        handlers.append(Syslog(ident, options.log_facility, form))
+        handlers.append(Syslog(ident, options.log_facility))
     return handlers
 
 

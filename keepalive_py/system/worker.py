@@ -22,7 +22,11 @@ import struct
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from logging import DEBUG
 from typing import Any, Final
+
+import structlog
+from structlog.typing import EventDict
 
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
@@ -285,12 +289,27 @@ def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoo
     return 0
 
 
+class _ChannelLogger:
+    """The logger behind structlog in a worker. The main process filters and renders the lines."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.debug = self.info = self.warning = self.error = channel.send
+
+
+def _as_record(_logger: object, level: str, fields: EventDict) -> tuple[tuple[LogRecord], dict[str, object]]:
+    return (LogRecord(level, str(fields.pop("event")), fields),), {}
+
+
 async def _serve(serve: Serve, end: socket.socket) -> None:
     asyncio.get_running_loop().set_exception_handler(log.on_loop_exception)
     messages: asyncio.Queue[Any] = asyncio.Queue()
     channel = Channel(messages.put_nowait, lambda: messages.put_nowait(None))
     await channel.open(end)
-    log.logger.send_to(lambda *line: channel.send(LogRecord(*line)), is_detailed=True)
+    structlog.configure(
+        processors=[_as_record],
+        wrapper_class=structlog.make_filtering_bound_logger(DEBUG),
+        logger_factory=lambda *_: _ChannelLogger(channel),
+    )
     try:
         await serve(channel, messages)
     except Exception as error:

@@ -16,6 +16,8 @@ from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY, BgpAnnounc
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.daemon.assembly import Assembly
+from keepalive_py.daemon.control_backend import ControlBackend
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded
@@ -28,7 +30,7 @@ from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
-from keepalive_py.system.state_directory import state_directory
+from keepalive_py.system.state_directory import StateDirectory, state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.network import MemoryNetwork
@@ -105,23 +107,40 @@ class InProcessDaemon(DaemonRuntime):
 
     async def begin(self) -> None:
         await self.build()
-        await self.reloader.start()
+        await self.start()
 
     async def end(self) -> None:
         await self.stop()
 
     async def build(self) -> None:
         await super().build()
-        await self.components.complete()
-        announcer = self.components.get(Announcer)
+        assert self.assembly is not None
+        announcer = self.assembly.components.get(Announcer)
         announcer.open_kernel = lambda: self.environment.network
-        self.components.add(EventRecorder(self.environment))
+        self.assembly.components.add(EventRecorder(self.environment))
 
-    def needs_balancer(self, config: Config) -> bool:
-        return True
+    @property
+    def backend(self) -> ControlBackend:
+        assert self.assembly is not None
+        return self.assembly.backend
 
-    async def open_dataplane(self) -> Dataplane:
-        return self.environment.dataplane
+    def starts_vrrp_only(self) -> bool:
+        return False
+
+    def assembly_class(self) -> type[Assembly]:
+        environment = self.environment
+
+        class InProcessAssembly(Assembly):
+            @staticmethod
+            async def open_dataplane(config: Config, options: Options, state: StateDirectory) -> Dataplane:
+                return environment.dataplane
+
+            def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+                if environment.verdicts is None:
+                    return super().create_probes(engine, on_verdict)
+                return ScriptedProbes(engine, REGISTRY, on_verdict, environment.verdicts)
+
+        return InProcessAssembly
 
     def create_engine(self) -> Engine:
         clock = asyncio.get_running_loop().time
@@ -131,11 +150,6 @@ class InProcessDaemon(DaemonRuntime):
             clock=clock,
             share=self.environment.verdicts is None,
         )
-
-    def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
-        if self.environment.verdicts is None:
-            return super().create_probes(engine, on_verdict)
-        return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)
 
     def create_launcher(self, engine: Engine) -> Launch:
         return self.launch

@@ -18,7 +18,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem
-from keepalive_py.system import identity, log, succession
+from keepalive_py.system import identity, late_imports, log, succession
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.dumps import State
@@ -105,6 +105,10 @@ class VrrpComponent(Component):
     @property
     def is_active(self) -> bool:
         return self._worker is not None
+
+    async def reload_obstacle(self, config: Config) -> str:
+        starts_process = self._worker is None and build_settings(config, "").is_used
+        return late_imports.obstacle() if starts_process else ""
 
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""

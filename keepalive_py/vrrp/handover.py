@@ -11,9 +11,9 @@ import os
 import socket
 import time
 from collections.abc import Collection, Iterable
+from hashlib import sha256
 from typing import Final
 
-from keepalive_py.sources.digests import sha256_hex
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
@@ -59,4 +59,4 @@ def find_offered_masters(instances: Iterable[str]) -> tuple[str, ...]:
 
 
 def _socket_name(instance: str) -> str:
-    return f"\0keepalive_py/takeover/{sha256_hex([os.fsencode(instance)])}"  # at most 108 bytes
+    return f"\0keepalive_py/takeover/{sha256(os.fsencode(instance)).hexdigest()}"  # at most 108 bytes

@@ -26,7 +26,6 @@ from keepalive_py.vrrp.event_loop import VrrpLoop
 from keepalive_py.vrrp.interface.linux import LinuxKernel, has_routes
 from keepalive_py.vrrp.main_watch import MainWatch, SpareNotifier
 from keepalive_py.vrrp.process_settings import ProcessSettings
-from keepalive_py.vrrp.protocol.settings import Authentication
 from keepalive_py.vrrp.protocol.states import Reason, RouterState
 from keepalive_py.vrrp.routers.saved import Saved, match_saved
 from keepalive_py.vrrp.routers.speaker import Speaker
@@ -71,8 +70,6 @@ class VrrpProcess(VrrpCore):
         has_links = any(each.virtual_mac or each.ipvlan for each in interfaces.instances)
         if has_time and (has_links or has_routes(interfaces)):
             importlib.import_module("pyroute2")
-        if any(each.hmac or each.authentication is Authentication.AH for each in message.settings.routers):
-            importlib.import_module("hmac")
         gc.collect()
         gc.freeze()
         if process != self._scheduled:

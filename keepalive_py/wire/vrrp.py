@@ -7,6 +7,7 @@ that cannot be used at all; what depends on the receiver's settings is for the c
 
 from __future__ import annotations
 
+import hmac
 import struct
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
@@ -151,8 +152,6 @@ def integrity_value(header: bytes, plain: bytes, packet: bytes, password: bytes)
     ttl = header[8] if header[16] >> 4 == 0xE else 0
     fixed = bytes((header[0], 0, *header[2:6], 0, 0, ttl, header[9], 0, 0, *header[12:20]))
     key = password[:AUTHENTICATION_LENGTH].ljust(AUTHENTICATION_LENGTH, b"\0")
-    import hmac  # loads OpenSSL
-
     return hmac.digest(key, fixed + plain + packet, "md5")[:ICV_LENGTH]
 
 
@@ -167,8 +166,6 @@ def read_authentication_header(header: bytes, content: bytes, password: bytes) -
     if spi != int.from_bytes(header[12:16], "big"):
         raise WireError("AH: the SPI is not the source address")
     plain = content[: AH_LENGTH - ICV_LENGTH] + bytes(ICV_LENGTH)
-    import hmac
-
     if not hmac.compare_digest(received, integrity_value(header, plain, packet, password)):
         raise WireError("AH: wrong integrity value (another password?)")
     return sequence, packet

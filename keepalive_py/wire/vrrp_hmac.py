@@ -10,6 +10,7 @@ checksum counts as 0, because the kernel writes that of IPv6.
 
 from __future__ import annotations
 
+import hmac
 import struct
 from typing import Final
 
@@ -50,14 +51,10 @@ def decode_trailer(data: bytes) -> Trailer:
 def is_valid(packet: bytes, source: Address, trailer: bytes, key: bytes) -> bool:
     """Tell whether the trailer was made with this key."""
     start, value = trailer[:-VALUE_LENGTH], trailer[-VALUE_LENGTH:]
-    import hmac
-
     return hmac.compare_digest(value, _compute(packet, source, start, key))
 
 
 def _compute(packet: bytes, source: Address, start: bytes, key: bytes) -> bytes:
     prefix = bytes((source.version, packet[0] >> 4, packet[1], 0)) + source.packed.ljust(16, b"\0")
     parts = (prefix, packet[: CHECKSUM.start], b"\0\0", packet[CHECKSUM.stop :], start, bytes(VALUE_LENGTH))
-    import hmac  # loads OpenSSL
-
     return hmac.digest(key, b"".join(parts), "sha256")[:VALUE_LENGTH]

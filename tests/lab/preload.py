@@ -24,7 +24,7 @@ import sys
 import threading
 from pathlib import Path
 
-from keepalive_py.cli.start_check import LATE_IMPORTS
+from keepalive_py.cli.start_check import MODULES
 
 CLONE_NEWNET = 0x40000000
 MAX_REQUEST_SIZE = 65536
@@ -131,10 +131,8 @@ def run_daemon(argv: list[str], network: int, log: int, status: int) -> None:
 
 
 if __name__ == "__main__":
-    # The costly part, once. The daemon imports most of it only when it needs it.
-    for module in ("keepalive_py.probing.probe", *LATE_IMPORTS):
-        if not module.startswith("keepalive_py.control"):  # aiohttp would only make each fork larger
-            importlib.import_module(module)
+    for module in MODULES:  # the costly part, once
+        importlib.import_module(module)
 
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps
     gc.freeze()

@@ -33,7 +33,7 @@ def wait_master(chain):
 
 
 def is_small(pid):
-    return not any("libcrypto" in Path(f"/proc/{each}/maps").read_text() for each in (pid, *children(pid)))
+    return "aiohttp" not in Path(f"/proc/{pid}/maps").read_text()
 
 
 def processes_with(path):

@@ -39,9 +39,9 @@ class Installation:
         (self._packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
         self._install(source_of(release))
 
-    def upgrade(self):
+    def upgrade(self, source=ROOT):
         """Replace it by this checkout."""
-        self._install(ROOT)
+        self._install(source)
 
     def _install(self, source):
         (self._packages / "new").symlink_to(source / "keepalive_py")

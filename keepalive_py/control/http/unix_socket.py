@@ -1,6 +1,6 @@
 """The control socket. It exists from the start of the daemon and is served from the first connection on.
 
-aiohttp is imported only then; meanwhile clients wait in the backlog of the socket.
+Until the daemon and aiohttp are ready for that, clients wait in the backlog of the socket.
 """
 
 from __future__ import annotations
@@ -8,18 +8,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import gc
 import grp
-import importlib
+import json
 import os
 import socket
 import stat
-import sys
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from keepalive_py.control.http.errors import ErrorFunction, LogFunction
-from keepalive_py.system import entropy
-from keepalive_py.system.switch_interval import short_switch_interval
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.control.http.errors import ApiError, ErrorFunction, LogFunction, unavailable
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.system import late_imports, log
 
 if TYPE_CHECKING:
     from keepalive_py.control.backend import Backend
@@ -29,6 +30,27 @@ BACKLOG: Final = 128  # clients that wait until the socket is served
 SERVER_MODULE: Final = "keepalive_py.control.http.server"
 PRIVATE_DIRECTORY: Final = 0o700  # mode
 RETRY_INTERVAL: Final = 5.0  # seconds until the next attempt to serve a waiting client
+REFUSAL_TIMEOUT: Final = 1.0  # seconds for a client to take a refusal
+
+FindHost = Callable[[], Awaitable["Backend"]]  # raises KeepaliveError if the daemon cannot answer now
+
+
+class ControlSocketService(Component):
+    """The component. `path` None: there is no socket."""
+
+    name = "control socket"
+
+    def __init__(self, host: FindHost, path: str | None, group: str | None) -> None:
+        self.path = path
+        self.socket = ControlSocket(host, log.warning, log.internal_error, group)
+
+    async def configure(self, config: Config) -> None:
+        if self.path is not None and not self.socket.path:
+            self.socket.open(self.path)
+        await self.socket.recreate_if_missing()
+
+    async def release(self, *, keep_table: bool) -> None:
+        await self.socket.close()
 
 
 class ControlSocket:
@@ -36,7 +58,7 @@ class ControlSocket:
 
     def __init__(
         self,
-        host: Backend,
+        host: FindHost,
         warn: LogFunction,
         internal_error: ErrorFunction,
         group: str | None = None,
@@ -96,10 +118,15 @@ class ControlSocket:
     async def _start(self) -> None:
         assert self.channel is not None
         try:
+            host = await self.host()
             await load_server()
             from keepalive_py.control.http.server import serve_unix
 
-            self.server = await serve_unix(self.channel, self.host, self.internal_error)
+            self.server = await serve_unix(self.channel, host, self.internal_error)
+        except KeepaliveError as error:
+            if await refuse(self.channel, unavailable(str(error))):
+                self._wait_for_client()
+                return
         except OSError as error:  # usually no file descriptors are left
             reason = error.strerror or error
             self.warn(f"Cannot serve the control socket: {reason}; retrying in {RETRY_INTERVAL:g} s")
@@ -136,20 +163,25 @@ def is_present(path: str) -> bool:
 
 
 async def load_server() -> None:
-    await load(SERVER_MODULE)
+    await late_imports.load(SERVER_MODULE)
 
 
-async def load(module: str) -> None:
-    """Import a module with aiohttp in a thread, since that takes a while. Its objects stay for good: without
-    `freeze`, each full garbage collection would visit them and hold the event loop for 50 ms."""
-    present = sys.modules.get(module)
-    # While another thread imports it, `import` here would hold the event loop until the end.
-    if present is not None and not getattr(present.__spec__, "_initializing", False):
-        return
-    await entropy.wait_available()
-    with short_switch_interval():
-        await asyncio.to_thread(importlib.import_module, module)
-    gc.freeze()
+async def refuse(channel: socket.socket, error: ApiError) -> bool:
+    """Answer the next client without the HTTP server. Return False if it cannot be accepted."""
+    loop, body = asyncio.get_running_loop(), json.dumps(error.as_json())
+    fields = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
+    response = f"HTTP/1.1 {error.status} Refused\r\n{fields}\r\n\r\n{body}"
+    try:
+        client, _ = channel.accept()
+    except OSError:
+        return False
+    with client, contextlib.suppress(OSError):  # includes the timeout
+        client.setblocking(False)
+        async with asyncio.timeout(REFUSAL_TIMEOUT):
+            await loop.sock_sendall(client, response.encode())
+            while await loop.sock_recv(client, 4096):  # closing before the request is read would reset it
+                pass
+    return True
 
 
 def listen(path: str) -> socket.socket:

@@ -7,6 +7,7 @@ from typing import Final
 from keepalive_py.control.http.caller import Role
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call, Resource, Response
+from keepalive_py.control.openapi import document
 
 
 async def status(call: Call) -> Response:
@@ -34,7 +35,6 @@ async def caller(call: Call) -> Response:
 
 
 async def openapi(_call: Call) -> Response:
-    from keepalive_py.control.openapi import document
     from keepalive_py.control.resources import RESOURCES  # which includes this one
 
     return document(RESOURCES)

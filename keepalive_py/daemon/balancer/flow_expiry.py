@@ -20,6 +20,7 @@ from keepalive_py.dataplane.switches import EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Weights
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.kernel.links import kernel_version
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.steps import AddDestination, DeleteDestination, Step
@@ -42,8 +43,6 @@ EFFECTS: Final = {
 
 
 def expires_at_removal() -> bool:
-    from keepalive_py.kernel.links import kernel_version
-
     return kernel_version() >= (5, 9)
 
 

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer, log_events
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health import suspension
 from keepalive_py.health.messages import event_messages
@@ -58,7 +58,7 @@ class HaSuspend(Component):
                 log.info(event_messages.address_line(address, added=address in present))
         balancer.present = present
         before = [service.suspended for service in balancer.services]
-        log.log_events(suspension.addresses_changed(balancer.services, present, balancer.engine.clock()))
+        log_events(suspension.addresses_changed(balancer.services, present, balancer.engine.clock()))
         for service, was_suspended in zip(balancer.services, before, strict=True):
             if service.suspended != was_suspended:
                 balancer.probes.suspend(service)

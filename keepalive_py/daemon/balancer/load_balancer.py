@@ -12,6 +12,7 @@ waits for the dataplane.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
 from keepalive_py.config.blocks.reconcile import ForeignPolicy, reconcile_of
@@ -35,10 +36,13 @@ from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health import lifecycle, suspension
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.events import Event
+from keepalive_py.health.messages import event_messages
+from keepalive_py.health.messages.event_fields import fields
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Override
 from keepalive_py.health.reload import reload as reload_health
@@ -77,6 +81,7 @@ class LoadBalancer:
         event_log: EventLog | None = None,
     ) -> None:
         self.running = running
+        self._state = state
         self.log_each_check = log_each_check  # at a start and reload; otherwise one line for all
         self.engine = engine
         self.on_change: Callable[[], None] = lambda: None
@@ -99,6 +104,19 @@ class LoadBalancer:
         self.health_store = HealthStore(
             state, lambda: self.services, engine.clock, self.probes.next_run, self.statistics
         )
+
+    async def adopt(self) -> None:
+        """Continue with the kernel's table. Services of the last process that are not configured any more
+        will be removed. Raises KeepaliveError, OSError."""
+        self.writer.mirror.owned.update(dict.fromkeys(owned_before(self._state)))
+        await self.table_task.adopt(self.running.config.global_defs)
+
+    async def save_owned(self, *configs: Config) -> None:
+        """Remember the services of these configurations as ours."""
+        if self._state:
+            marks = self.desired.fwmarks
+            with log.guard("the list of our services"):
+                await asyncio.to_thread(lambda: remember_owned(self._state, keys_of(*configs, marks=marks)))
 
     async def start(self) -> None:
         """Start the checks. Returns when the table is as desired, or the dataplane refused it."""
@@ -138,7 +156,7 @@ class LoadBalancer:
         if self.log_each_check:
             time_slice = TimeSlice()  # there can be ten thousand lines
             for service in self.services:
-                log.log_events(suspension.armed((service,), self.engine.clock(), reason))
+                log_events(suspension.armed((service,), self.engine.clock(), reason))
                 await time_slice.checkpoint()
         elif changed:
             log.info(describe_activation(changed))
@@ -204,9 +222,10 @@ class LoadBalancer:
             settings = self.running.config.global_defs
             with log.guard("the last events"):
                 events = lifecycle.stop(self.services, settings, self.engine.clock())
-                log.log_events(events)
+                log_events(events)
             with log.guard("the table"):
                 await self.table_task.clear(settings)
+                remember_owned(self._state, ())
         return events
 
     def on_check_result(self, checker: CheckerState, verdict: Verdict, started: float, ended: float) -> float:
@@ -233,7 +252,7 @@ class LoadBalancer:
     def handle_events(self, events: Sequence[Event]) -> None:
         """Log the events now; the components get them when the table follows them."""
         self.writer.notify_after(events)
-        log.log_events(events)
+        log_events(events)
         with log.guard("the event log"):
             self.statistics.events.update(type(event).__name__ for event in events)
             self.event_log.add(events)
@@ -260,6 +279,13 @@ class LoadBalancer:
         """Record what another program changed in our part of the table."""
         self.statistics.events["Drift"] += 1
         self.event_log.record("drift", text, reason=reason, **({"service": service} if service else {}))
+
+
+def log_events(events: Iterable[Event]) -> None:
+    for event in events:
+        with log.guard("the log"):
+            if (line := event_messages.log_line(event)) is not None:
+                log.info(line, **fields(event))
 
 
 def describe_activation(services: Sequence[ServiceState]) -> str:

@@ -49,10 +49,9 @@ BY: Final = "snmp"
 class SnmpComponent(Component):
     name: ClassVar[str] = "snmp"
 
-    def __init__(self, context: SnapshotContext, options: Options) -> None:
+    def __init__(self, context: SnapshotContext, vrrp: VrrpComponent, options: Options) -> None:
         self._context, self._options = context, options
-        self._vrrp = context.components.get(VrrpComponent)
-        self._vrrp.observers.append(self._on_vrrp)
+        self._vrrp = vrrp
         self._config = context.config
         self._agent: Subagent | None = None
         self._parts: frozenset[str] = frozenset()
@@ -65,6 +64,8 @@ class SnmpComponent(Component):
 
     async def prepare(self, config: Config) -> None:
         """Connect before the table and VRRP start, so that their first states cause traps."""
+        if self._settings is None:
+            self._vrrp.observers.append(self._on_vrrp)
         defs, options = config.global_defs, self._options
         parts = SNMP_PARTS if options.snmp else defs.snmp_parts()
         if not config.vrrp_instances:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from keepalive_py.config.redact import redact
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
+from keepalive_py.daemon.reload.pool_update import PoolUpdates
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
     rejection_reason,
@@ -26,8 +27,9 @@ Json = dict[str, Any]
 class ConfigRequests:
     """Implements `control.backend.Configurations`."""
 
-    def __init__(self, reloader: Reloader) -> None:
+    def __init__(self, reloader: Reloader, pools: PoolUpdates) -> None:
         self._reloader = reloader
+        self._pools = pools
 
     def status(self) -> Json:
         reloader = self._reloader
@@ -108,10 +110,10 @@ class ConfigRequests:
         return await self._reload()
 
     def update_pools(self) -> None:
-        self._reloader.pools_changed.set()
+        self._pools.request()
 
     def refused_pools(self) -> dict[str, str]:
-        return self._reloader.refused_pools
+        return self._pools.refused
 
     async def _reload(self) -> Json:
         finished, _ = await asyncio.wait((self._reloader.wait_reloaded(),), timeout=RELOAD_TIMEOUT)

@@ -4,7 +4,7 @@ with."""
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
@@ -16,10 +16,6 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory, state_directory
-
-if TYPE_CHECKING:
-    from keepalive_py.plan.fwmarks import FwmarkAllocation
-    from keepalive_py.plan.table import ServiceKey
 
 __all__ = ["ConfigHistory", "Load", "load_at_start", "load_generation"]
 
@@ -69,40 +65,17 @@ def load_generation(
 
 
 class ConfigHistory:
-    """Saves each configuration that runs, and which IPVS services are ours. Without a state directory it does
-    nothing."""
+    """Saves each configuration that runs. Without a state directory it does nothing."""
 
     def __init__(self, directory: StateDirectory, max_generations: int) -> None:
         self.generations = Generations(directory, max_generations)
         self.current: Generation | None = None  # the running one
         self._directory = directory
 
-    def read_owned(self) -> list[ServiceKey]:
-        """Return the IPVS services of the last process: those that are not configured any more are
-        removed."""
-        from keepalive_py.dataplane.service_ownership import owned_before
-
-        return owned_before(self._directory) if self._directory else []
-
-    async def save_owned(self, *configs: Config, fwmarks: FwmarkAllocation) -> None:
-        """Remember the services of these configurations as ours."""
-        from keepalive_py.dataplane.service_ownership import keys_of, remember_owned
-
-        if self._directory:
-            await asyncio.to_thread(lambda: remember_owned(self._directory, keys_of(*configs, marks=fwmarks)))
-
-    def clear_owned(self) -> None:
-        from keepalive_py.dataplane.service_ownership import remember_owned
-
-        if self._directory:
-            remember_owned(self._directory, ())
-
-    async def save(self, loaded: LoadedConfig, applied_at: float, fwmarks: FwmarkAllocation | None) -> None:
-        """Save the configuration that runs now. `fwmarks` is None without a load balancer."""
+    async def save(self, loaded: LoadedConfig, applied_at: float) -> None:
+        """Save the configuration that runs now."""
         if self._directory and loaded.config is not None:
             with log.guard("the configuration history"):
-                if fwmarks is not None:
-                    await self.save_owned(loaded.config, fwmarks=fwmarks)
                 self.current = await asyncio.to_thread(self._add, loaded, loaded.config, applied_at)
 
     def _add(self, loaded: LoadedConfig, config: Config, applied_at: float) -> Generation | None:

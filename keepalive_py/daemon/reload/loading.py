@@ -26,6 +26,7 @@ from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import NO_SCRIPT, ScriptPolicy
@@ -170,8 +171,6 @@ def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
 
         loaded = read_bfd_passwords(loaded)
     if loaded.config is not None and any(each.hmac for each in loaded.config.vrrp_instances.values()):
-        from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys  # seldom needed
-
         loaded = read_hmac_keys(loaded)
     return check_interfaces(check_scripts(loaded))
 

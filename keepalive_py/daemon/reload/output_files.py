@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 
 from keepalive_py.config.model import Config
+from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import append_text, open_for_writing, write_atomic
@@ -44,8 +45,6 @@ def write_config_copy(config: Config) -> None:
     directory = config.global_defs.config_save_dir
     if directory is None:
         return
-    from keepalive_py.config.tools.writer import write
-
     try:
         os.makedirs(directory, mode=0o700, exist_ok=True)
         path = f"{directory}/keepalived.conf.{time.strftime('%Y%m%d-%H%M%S')}"

@@ -5,27 +5,86 @@ Its files may have been edited since, so it is read from its snapshot; only the 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from collections.abc import Iterable
-from typing import Final
+from typing import ClassVar, Final
 
 from keepalive_py.cluster.saved_pools import read_registered
+from keepalive_py.component import Component
 from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import Load
 from keepalive_py.daemon.reload.loading import LoadedConfig, node_of
 from keepalive_py.daemon.reload.reload_checks import rejection_reason
+from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.registered import INCLUDED, TemplateInputs
 from keepalive_py.system import log
+from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.state_directory import state_directory
+from keepalive_py.system.tasks import cancel_and_wait
 
-__all__ = ["PoolUpdate"]
+__all__ = ["PoolUpdate", "PoolUpdates"]
 
 SAVED_TEMPLATE: Final = "a saved generation runs, and its template is unknown: reload to return to the files"
+
+
+class PoolUpdates(Component):
+    """Changes the pools of the running configuration. The files, and a refusal of them, do not count."""
+
+    name: ClassVar[str] = "registered servers"
+
+    def __init__(self, reloader: Reloader) -> None:
+        self.refused: dict[str, str] = {}  # with the reason
+        self._reloader = reloader
+        self._is_due = False
+        self._is_stopping = False
+        self._task: asyncio.Task[None] | None = None
+
+    async def prepare(self, config: Config) -> None:
+        self._reloader.on_reloaded = self._review
+
+    def request(self) -> None:
+        self._is_due = True
+        if not self._is_stopping and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._serve(), name=self.name)
+
+    def _review(self) -> None:
+        """A saved generation has the pools of its time, and a refused pool may fit now."""
+        running = self._reloader.running
+        if (running.loaded.generation or self.refused) and "cluster" in running.config.extensions:
+            self.request()
+
+    async def _serve(self) -> None:
+        while self._is_due:
+            async with self._reloader.lock:
+                self._is_due, self._reloader.is_reloading = False, True
+                with log.guard("the registered servers"):
+                    await self._update()
+                self._reloader.is_reloading = False
+
+    async def _update(self) -> None:
+        reloader = self._reloader
+        with loading_config():
+            update = await asyncio.to_thread(
+                PoolUpdate, reloader.options, reloader.running.loaded, reloader.load_config
+            )
+            loaded = await asyncio.to_thread(update.load)
+        for pool, why in update.refused.items() - self.refused.items():
+            log.logger.error(f"Cluster: pool {pool} stays as it is: {why}", kind="pool_refused")
+        self.refused = update.refused
+        if loaded is not None:
+            await reloader.apply_pools(loaded)
+
+    async def release(self, *, keep_table: bool) -> None:
+        self._is_stopping = True
+        await cancel_and_wait([self._task] if self._task else [])
 
 
 class PoolUpdate:
@@ -74,8 +133,6 @@ class PoolUpdate:
         running = self._running
         capture = self._with_files(running.capture, pools)
         if capture.inputs is not None:
-            from keepalive_py.daemon.reload.rendering import render_limited
-
             values = {pool: text for pool, text in capture.inputs.pools.items() if pool not in pools}
             values |= {pool: text for pool, text in self._values.items() if pool in pools}
             inputs = TemplateInputs(capture.inputs.texts, dict(sorted(values.items())))

@@ -13,6 +13,7 @@ import os
 import re
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
@@ -41,8 +42,6 @@ def parse(text: str, now: float) -> ReloadTime | None:
     match = FORMAT.fullmatch(text.strip())
     if match is None:
         return None
-    from datetime import UTC, datetime, timedelta  # few nodes have the file
-
     year, month, day, hour, minute, second, utc = match.groups()
     try:
         today = datetime.fromtimestamp(now, UTC if utc else None)

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.model import Config
 from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
-from keepalive_py.control.event_log import EventLog
-from keepalive_py.daemon.balancer.late_balancer import LateBalancer
-from keepalive_py.daemon.components import Components
+from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory, Load, load_generation
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.output_files import create_flag_file, write_config_copy, write_diagnostics
@@ -25,17 +22,18 @@ from keepalive_py.daemon.reload.reload_checks import (
     removal_limit_exceeded,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.daemon.status import dump
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.system import log, log_setup
 from keepalive_py.system.gc_control import loading_config
+from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.systemd import ServiceNotifier
 
 if TYPE_CHECKING:
-    from keepalive_py.daemon.table_claim import TableClaim
+    from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
     from keepalive_py.dataplane.writer import TableWriter
-    from keepalive_py.plan.steps import Step
 
 __all__ = ["MAX_SHOWN", "RejectedReload", "Reloader"]
 
@@ -69,17 +67,15 @@ class RejectedReload:
 
 class Reloader:
     """Owns the running configuration and its reloads. `run` serves the requests one after the other;
-    `requested` set during a reload causes another one."""
+    `requested` set during a reload causes another one. `grow_for` adds the parts that a file needs."""
 
     def __init__(
         self,
         options: Options,
         running: RunningConfig,
-        balancer: LateBalancer,
-        event_log: EventLog,
-        components: Components,
+        basic: BasicParts,
+        grow_for: Callable[[Config], Awaitable[None]],
         history: ConfigHistory,
-        watch: ConfigWatch,
         load: Load,
         credentials: ScriptCredentials,
         systemd: ServiceNotifier,
@@ -97,14 +93,14 @@ class Reloader:
         self.is_reloading = False
         self.next_generation = 0  # load this generation instead of the files
         self.confirmed = ""  # digest of the configuration that may remove more than `--max-removals`
-        self.pools_changed = asyncio.Event()  # the files of the registered servers
-        self.refused_pools: dict[str, str] = {}  # with the reason
-        self.claim: TableClaim | None = None
-        self._busy = balancer.lock
-        self._event_log = event_log
-        self._balancer = balancer
-        self._components = components
-        self._watch = watch
+        self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
+        self.components = basic.components()
+        self.on_reloaded: Callable[[], None] = lambda: None
+        self._balancer: LoadBalancer | None = None
+        self._reloads = 0  # without a load balancer, which counts them otherwise
+        self._grow_for = grow_for
+        self._event_log = basic.event_log
+        self._watch = basic.watch
         self._credentials = credentials
         self._systemd = systemd
         self._flag_file = flag_file
@@ -121,13 +117,16 @@ class Reloader:
         self._requested.set()
         return done
 
+    def use(self, components: Components, balancer: LoadBalancer) -> None:
+        """Continue with all parts of the daemon."""
+        self.components, self._balancer = components, balancer
+        balancer.statistics.reloads += self._reloads
+
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._serve_pools())
-            while True:
-                await self._requested.wait()
-                async with self._busy:
-                    await self._serve_reload()
+        while True:
+            await self._requested.wait()
+            async with self.lock:
+                await self._serve_reload()
 
     async def _serve_reload(self) -> None:
         self._requested.clear()
@@ -143,75 +142,44 @@ class Reloader:
             self._systemd.ready("reload failed: internal error")
         finally:
             self.is_reloading = False
-            self._review_pools()
+            self.on_reloaded()
             for done in waiting:
                 if not done.done():
                     done.set_result(None)
 
-    # ------------------------------------------------------------ registered servers
-
-    def _review_pools(self) -> None:
-        """A saved generation has the pools of its time, and a refused pool may fit now."""
-        loaded = self.running.loaded
-        if (loaded.generation or self.refused_pools) and "cluster" in self.running.config.extensions:
-            self.pools_changed.set()
-
-    async def _serve_pools(self) -> None:
-        self._review_pools()
-        while True:
-            await self.pools_changed.wait()
-            async with self._busy:
-                self.pools_changed.clear()
-                self.is_reloading = True
-                with log.guard("the registered servers"):
-                    await self._update_pools()
-                self.is_reloading = False
-
-    async def _update_pools(self) -> None:
-        """Change the pools of the running configuration. The files, and a refusal of them, do not count."""
-        from keepalive_py.daemon.reload.pool_update import PoolUpdate  # only a cluster needs it
-
-        with loading_config():
-            update = await asyncio.to_thread(PoolUpdate, self.options, self.running.loaded, self.load_config)
-            loaded = await asyncio.to_thread(update.load)
-        for pool, why in update.refused.items() - self.refused_pools.items():
-            log.logger.error(f"Cluster: pool {pool} stays as it is: {why}", kind="pool_refused")
-        self.refused_pools = update.refused
-        if loaded is not None:
-            await self._log_changes(loaded)
-            await self.activate(loaded)
-            await self._save(loaded)
-
-    # ------------------------------------------------------------ start
-
-    async def start(self) -> None:
-        """Apply the first configuration. Raises KeepaliveError, OSError if the dataplane does not answer."""
-        await self._balancer.start()
+    async def on_started(self) -> None:
+        """Report and save the first configuration."""
         self._report_running()
         self._watch.start(self.running.loaded)
         await self._save(self.running.loaded)
+        self.on_reloaded()
 
     async def _save(self, loaded: LoadedConfig) -> None:
-        balancer = self._balancer.present
-        await self.history.save(loaded, self.applied_at, balancer.desired.fwmarks if balancer else None)
+        if self._balancer is not None:
+            await self._balancer.save_owned(self.running.config)
+        await self.history.save(loaded, self.applied_at)
+
+    async def apply_pools(self, loaded: LoadedConfig) -> None:
+        """Continue with the running configuration and other registered servers."""
+        await self._log_changes(loaded)
+        await self.activate(loaded)
+        await self._save(loaded)
 
     # ------------------------------------------------------------ reload
 
     async def reload(self) -> None:
         """Load the configuration, and apply it unless it is rejected or must be confirmed first."""
         self._watch.on_read_start()
-        loaded = await self.load()
+        try:
+            loaded = await self.load()
+        except ProgramReplaced as error:
+            self._reject(LoadedConfig(None, ()), str(error))
+            return
         self._watch.on_read(loaded, self.running.loaded)
         if why := self.rejection_reason(loaded):
             log.log_diagnostics(loaded.errors)
             self._reject(loaded, why)
-        elif (
-            loaded.config
-            and (why := await self._balancer.prepare(loaded.config))
-            or self.claim
-            and loaded.config
-            and (why := await self.claim.obstacle(loaded.config))
-        ):
+        elif loaded.config and (why := await self._obstacle(loaded.config)):
             self._reject(loaded, why)
         elif pending := await self._find_pending(loaded):
             self._reject(loaded, f"{pending}: apply it with `keepalive-ctl reload --confirm`", pending)
@@ -245,6 +213,13 @@ class Reloader:
             write_diagnostics(path, loaded)
         return rejection_reason(self.options, self.running.loaded, loaded)
 
+    async def _obstacle(self, config: Config) -> str:
+        try:
+            await self._grow_for(config)
+        except KeepaliveError as error:
+            return str(error)
+        return await self.components.reload_obstacle(config)
+
     async def _find_pending(self, loaded: LoadedConfig) -> PendingReload | None:
         """Check `--max-removals`. An older generation, or a confirmed configuration, was an explicit
         request."""
@@ -263,15 +238,12 @@ class Reloader:
 
     async def _apply(self, loaded: LoadedConfig) -> None:
         previous, applied_before = self.running.loaded, self.applied_at
-        writer = self._balancer.present.writer if self._balancer.present else None
-        known_errors = _refused_steps(writer)
+        writer = self._balancer.writer if self._balancer else None
+        known_errors = set(writer.step_error_log.logged) if writer else set()
         self.verified = None
         await self._log_changes(loaded)
         await self.activate(loaded)
-        errors = _refused_steps(writer) - known_errors
-        if self.options.rollback and errors:
-            step, number = min(errors, key=_services_first)
-            why = f"{step}: {os.strerror(number)}"
+        if self.options.rollback and writer and (why := writer.step_error_log.first_new(known_errors)):
             await self.activate(previous)
             self.applied_at = applied_before
             self._reject(loaded, f"the kernel refused a step, all of it is undone: {why}")
@@ -290,8 +262,8 @@ class Reloader:
             changes = await asyncio.to_thread(diff, previous, config)
         self.changes = _log_changes(changes)
         # Before the table changes: if this process is killed meanwhile, the next one must know all of them.
-        if self._balancer.present is not None:
-            await self.history.save_owned(previous, config, fwmarks=self._balancer.present.desired.fwmarks)
+        if self._balancer is not None:
+            await self._balancer.save_owned(previous, config)
 
     async def activate(self, loaded: LoadedConfig) -> None:
         """Make `loaded` the running configuration. Returns when the table is as desired, or was refused."""
@@ -299,12 +271,14 @@ class Reloader:
         assert config is not None
         self._credentials.replace(loaded.policy)
         _reopen_log_files()
-        await self._components.prepare(config)
-        await self._balancer.reload(loaded)
-        if self.claim is not None:
-            await self.claim.follow(config)
+        await self.components.prepare(config)
+        if self._balancer is not None:
+            await self._balancer.reload(loaded)
+        else:
+            self.running.replace(loaded)
+            self._reloads += 1
         self.applied_at = time.time()
-        await self._components.configure(config)
+        await self.components.configure(config)
         await self._event_log.write_down()
         self._report_running()
 
@@ -315,26 +289,12 @@ class Reloader:
             write_config_copy(config)
         if self.options.dump_config:
             with log.guard("the dump of the configuration"):
-                from keepalive_py.daemon.status import dump
-
                 for line in dump.parent_data(config, {}).splitlines():
                     log.info(line)
         if not config.virtual_servers and not config.vrrp_instances:
             log.warning("There is no virtual server in the configuration: nothing to do")
         instead = f"; generation {loaded.generation}, not the files" if loaded.instead_of else ""
         self._systemd.ready(self.running.summary() + instead)
-
-
-def _refused_steps(writer: TableWriter | None) -> set[tuple[Step, int]]:
-    return set(writer.step_error_log.logged) if writer else set()
-
-
-def _services_first(error: tuple[Step, int]) -> tuple[bool, str]:
-    """Sort a refused service before its real servers, which are refused because of it."""
-    from keepalive_py.plan.steps import AddService, EditService
-
-    step = error[0]
-    return not isinstance(step, (AddService, EditService)), str(step)
 
 
 async def _verify_table(writer: TableWriter) -> bool | None:

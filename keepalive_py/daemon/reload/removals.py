@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from keepalive_py.config.model import Config
+from keepalive_py.config.tools.diff import service_name
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Removals", "removals"]
@@ -48,8 +49,6 @@ def removals(old: Config, new: Config) -> Removals:
 
 
 def _inventory(config: Config) -> tuple[set[Hashable], set[Hashable]]:
-    from keepalive_py.config.tools.diff import service_name  # only for --max-removals
-
     services: set[Hashable] = set()
     servers: set[Hashable] = set()
     for vs in config.virtual_servers:

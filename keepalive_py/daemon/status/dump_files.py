@@ -12,8 +12,6 @@ import os
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from keepalive_py.aliases import fields as aliases
-from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
@@ -22,27 +20,30 @@ from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.vrrp.component import VrrpComponent
 from keepalive_py.vrrp.dumps import State
+from keepalive_py.vrrp.dumps.as_json import json_document
+from keepalive_py.vrrp.dumps.data import data_lines
+from keepalive_py.vrrp.dumps.statistics import statistics_text as vrrp_text
 
 if TYPE_CHECKING:
-    from keepalive_py.daemon.status.context import SnapshotContext
+    from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 
 __all__ = ["DumpFiles"]
 
 
 class DumpFiles:
-    """`context` starts the load balancer, if the node has not needed it so far."""
+    """`balancer` starts the load balancer, if the node has not needed it so far."""
 
     def __init__(
         self,
         running: RunningConfig,
-        components: Components,
-        context: Callable[[], Awaitable[SnapshotContext]],
+        vrrp: VrrpComponent,
+        balancer: Callable[[], Awaitable[BalancerDumps]],
         paths: Paths,
         started_at: float = 0.0,
     ) -> None:
         self._running = running
-        self._components = components
-        self._context = context
+        self._vrrp = vrrp
+        self._balancer = balancer
         self._started_at = started_at
         self.paths = paths
         self._tasks: set[asyncio.Future[None]] = set()
@@ -64,8 +65,6 @@ class DumpFiles:
 
     async def data(self) -> None:
         """VRRP comes first in each method: its readers wait only briefly."""
-        from keepalive_py.vrrp.dumps.data import data_lines
-
         pid = os.getpid()
         log.info(f"Printing parent data for process({pid}) on signal")
         if state := await self._read_vrrp():
@@ -73,52 +72,33 @@ class DumpFiles:
             await self._write(self.paths.vrrp_data, lambda: dump.join_lines(head, data_lines(state)))
         await self._write(self.paths.parent_data, self._parent_data)
         log.info(f"Printing checker data for process({pid}) on signal")
-        context = await self._context() if self._running.config.virtual_servers else None
-        await self._write(self.paths.check_data, lambda: self._check_data(context))
+        if self._running.config.virtual_servers:
+            await self._write(self.paths.check_data, (await self._balancer()).data)
+        else:
+            await self._write(self.paths.check_data, lambda: dump.check_data(self._running.config, ()))
 
     async def statistics(self, *, clears_vrrp: bool = False) -> None:
-        from keepalive_py.vrrp.dumps.statistics import statistics_text as vrrp_text
-
         log.info(f"Printing statistics for process({os.getpid()}) on signal")
         if state := await self._read_vrrp(clears_statistics=clears_vrrp):
             await self._write(
                 self.paths.vrrp_statistics, lambda: vrrp_text(state.dump.status.instances.values())
             )
-        context = await self._context()
-        await self._components.refresh()
-        from keepalive_py.daemon.status.snapshot import numbers, statistics_text
-
-        await self._write(
-            self.paths.statistics,
-            lambda: statistics_text(aliases.SNAPSHOT.with_former(numbers(context))),
-        )
+        await self._write(self.paths.statistics, (await self._balancer()).statistics)
 
     async def as_json(self) -> None:
-        from keepalive_py.vrrp.dumps.as_json import json_document
-
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
         if state := await self._read_vrrp():
             await self._write(self.paths.vrrp_json, lambda: json.dumps(json_document(state), indent=2) + "\n")
-        context = await self._context()
-        await self._components.refresh()
-        from keepalive_py.daemon.status.snapshot import snapshot
-
-        await self._write(
-            self.paths.check_json,
-            lambda: json.dumps(aliases.SNAPSHOT.with_former(snapshot(context)), indent=2) + "\n",
-        )
+        await self._write(self.paths.check_json, (await self._balancer()).as_json)
 
     async def log_vrrp(self) -> None:
         """Log the VRRP part of the data, for `--dump-conf`."""
-        from keepalive_py.vrrp.dumps.data import data_lines
-
         if state := await self._read_vrrp():
             for line in data_lines(state):
                 log.info(line)
 
     async def _read_vrrp(self, *, clears_statistics: bool = False) -> State | None:
-        vrrp = self._components.get(VrrpComponent)
-        return await vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
+        return await self._vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
 
     async def _write(self, path: str, render: Callable[[], str]) -> None:
         try:
@@ -128,11 +108,3 @@ class DumpFiles:
 
     def _parent_data(self) -> str:
         return dump.parent_data(self._running.config, dump.process_status(self._started_at))
-
-    def _check_data(self, context: SnapshotContext | None) -> str:
-        if context is None:
-            return dump.check_data(self._running.config, ())
-        from keepalive_py.daemon.status.snapshot import virtual_server
-
-        rows = ((service, virtual_server(service, context)) for service in context.balancer.services)
-        return dump.check_data(context.config, rows)

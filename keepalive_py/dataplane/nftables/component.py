@@ -14,6 +14,7 @@ from keepalive_py.config.blocks.flowtable import Flowtable, flowtable_of
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
 from keepalive_py.dataplane.nftables import NAME
+from keepalive_py.dataplane.nftables.flowtable import FastPath
 from keepalive_py.dataplane.nftables.support import REMEDY, substitutions
 from keepalive_py.dataplane.service_ownership import keys_of
 from keepalive_py.errors import KeepaliveError
@@ -90,8 +91,6 @@ class NftablesOptions(Component):
 
 
 def _write(block: Flowtable | None, services: Sequence[ServiceKey]) -> list[Problem]:
-    from keepalive_py.dataplane.nftables.flowtable import FastPath
-
     present = {name for _, name in socket.if_nameindex()}
     wanted = set() if block is None else set(block.interfaces) or present - {"lo"}
     with contextlib.closing(FastPath()) as table:

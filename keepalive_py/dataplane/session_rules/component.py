@@ -14,6 +14,7 @@ from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules import TABLES
+from keepalive_py.dataplane.session_rules.writer import RuleWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import has_table
@@ -57,8 +58,6 @@ class SessionRules(Component):
         if self._writer is None:
             if not self._is_active or not self._is_needed(config):
                 return
-            from keepalive_py.dataplane.session_rules.writer import RuleWriter
-
             self._writer = RuleWriter(in_ipvs=self._dataplane.name == IPVS)
             self._task = asyncio.get_running_loop().create_task(self._keep(), name=self.name)
         self._writer.source = config, self._marks()

@@ -27,8 +27,9 @@ from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
 from keepalive_py.sessions.replication.messages import Settings, Status, Stop
+from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
-from keepalive_py.system import log
+from keepalive_py.system import late_imports, log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.system.worker import WorkerProcess
@@ -82,8 +83,6 @@ def digest_of_pools(config: Config) -> bytes:
 
 def digest_of_certificates(settings: Settings) -> bytes:
     """Raises OSError if they cannot be read, or do not belong together."""
-    from keepalive_py.sessions.replication.peer import create_contexts  # imports ssl
-
     files = filter(None, (settings.certificate, settings.key, settings.authority))
     digest = hashlib.sha256(b"".join(map(content_of, files))).digest()
     create_contexts(settings)
@@ -130,6 +129,16 @@ class SessionReplicator(Component):
             await asyncio.to_thread(self._cluster.save)
             if self._config is not None:
                 await self.configure(self._config)
+
+    async def reload_obstacle(self, config: Config) -> str:
+        starts_process = self._is_supported and not self._worker and session_replication_of(config.extensions)
+        return late_imports.obstacle() if starts_process else ""
+
+    @property
+    def stop_obstacle(self) -> str:
+        """Why a stop of this node would lose connections, or ""."""
+        is_safe = self._settings is None or self._status.is_copied
+        return "" if is_safe else "no other node has copies of all its connections"
 
     async def configure(self, config: Config) -> None:
         """Wait at start until this node has the copies that it needs, since virtual addresses are announced

@@ -9,7 +9,7 @@ CONFIG = "virtual_server 192.0.2.1 80 {\n protocol TCP\n real_server 192.0.2.2 8
 START = """
 import errno, sys
 from keepalive_py.cli.daemon import main
-from keepalive_py.daemon.balancer import assembly
+from keepalive_py.daemon import assembly
 from keepalive_py.errors import FeatureMissing, KernelError
 
 async def choose(*arguments, **options):

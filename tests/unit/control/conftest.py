@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from control_rig import FakeHost, Rig
@@ -16,7 +17,9 @@ async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
     warnings: list[str] = []
     mistakes: list[tuple[str, Exception]] = []
     host = FakeHost()
-    control = ControlSocket(host, warnings.append, lambda where, error: mistakes.append((where, error)))
+    control = ControlSocket(
+        AsyncMock(return_value=host), warnings.append, lambda where, error: mistakes.append((where, error))
+    )
     control.open(str(tmp_path / "dir" / "control.sock"))
     yield Rig(control, host, warnings, mistakes)
     await control.close()

@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from control_rig import FakeHost, Rig
@@ -44,7 +45,7 @@ async def test_what_a_dead_daemon_left_is_replaced(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
     warnings: list[str] = []
-    control = ControlSocket(FakeHost(), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
     control.open(str(path))
     try:
         assert await asyncio.to_thread(Client(str(path)).get, "/v1/status") == {"version": "1"}
@@ -66,7 +67,7 @@ async def test_a_start_that_failed_is_tried_again(tmp_path: Path, monkeypatch: p
 
     monkeypatch.setattr("keepalive_py.control.http.unix_socket.load_server", import_server)
     path, warnings = str(tmp_path / "control.sock"), list[str]()
-    control = ControlSocket(FakeHost(), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
     control.open(path)
     try:
         assert await asyncio.to_thread(Client(path).get, "/v1/status") == {"version": "1"}
@@ -91,7 +92,7 @@ async def test_one_that_somebody_took_away_is_made_anew(rig: Rig) -> None:
 async def test_a_living_daemons_stays(rig: Rig) -> None:
     """The second one goes on without, and does not take it away when it ends."""
     warnings: list[str] = []
-    second = ControlSocket(FakeHost(), warnings.append, lambda *_: None)
+    second = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
     second.open(rig.path)
     await second.close()
     assert warnings == [
@@ -104,7 +105,7 @@ async def test_a_file_in_its_place_stays(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     path.write_text("precious")
     warnings: list[str] = []
-    control = ControlSocket(FakeHost(), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
     control.open(str(path))
     await control.close()
     assert len(warnings) == 1
@@ -113,7 +114,7 @@ async def test_a_file_in_its_place_stays(tmp_path: Path) -> None:
 
 async def test_a_path_that_is_too_long_is_a_warning(tmp_path: Path) -> None:
     warnings: list[str] = []
-    control = ControlSocket(FakeHost(), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
     control.open(str(tmp_path / ("x" * 200)))
     await control.close()
     assert len(warnings) == 1
@@ -183,7 +184,9 @@ async def test_members_of_the_group_can_only_read() -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)
         path = f"{directory}/run/control.sock"
-        control = ControlSocket(FakeHost(), warnings.append, lambda *_: None, "nogroup")
+        control = ControlSocket(
+            AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None, "nogroup"
+        )
         control.open(path)
         client = Client(path)
         try:
@@ -217,7 +220,9 @@ def test_a_refusal_may_come_before_the_body_was_sent(tmp_path: Path) -> None:
 
 async def test_an_unknown_group_is_a_warning(tmp_path: Path) -> None:
     warnings: list[str] = []
-    control = ControlSocket(FakeHost(), warnings.append, lambda *_: None, "no-such-group")
+    control = ControlSocket(
+        AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None, "no-such-group"
+    )
     control.open(str(tmp_path / "control.sock"))
     await control.close()
     assert [line.rpartition(": ")[2] for line in warnings] == ["there is no such group"]

@@ -13,6 +13,7 @@ import socket
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from control_rig import FakeHost, rest_of
@@ -102,7 +103,7 @@ async def listeners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
     def complain(where: str, error: Exception) -> None:
         made.mistakes.append(f"{where}: {error!r}")
 
-    control = ControlSocket(FakeHost(), made.mistakes.append, complain)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), made.mistakes.append, complain)
     control.open(str(tmp_path / "control.sock"))
     proxy = Proxy(str(tmp_path / "control.sock"))
     proxy.sessions.add(PAGE)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 from urllib.parse import quote, urlencode
 
 import pytest
@@ -21,6 +22,7 @@ from keepalive_py.control.http.unix_socket import ControlSocket
 from keepalive_py.control.openapi import document
 from keepalive_py.control.resources import RESOURCES
 from keepalive_py.daemon.control_backend import ControlBackend
+from keepalive_py.daemon.status.context import SnapshotContext
 
 DOCUMENT = document(RESOURCES)
 A, B = "127.1.0.1", "127.1.0.2"
@@ -145,8 +147,9 @@ async def api(start: Start, tmp_path: Path) -> AsyncIterator[Api]:
     rig = await start(virtual_server(A, B).replace("delay_loop", f"{target} delay_loop"))
     mistakes: list[str] = []
     configurations: Any = OneConfiguration()
+    backend = ControlBackend(SnapshotContext(rig.balancer, rig.components), configurations, {}, 0)
     control = ControlSocket(
-        ControlBackend(rig.balancer, rig.components, configurations),
+        AsyncMock(return_value=backend),
         mistakes.append,
         lambda where, error: mistakes.append(f"{where}: {error!r}"),
     )

@@ -16,7 +16,6 @@ from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reload_checks import rejection_reason
-from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.system.state_directory import state_directory
 
 TEXT = """
@@ -85,8 +84,8 @@ async def test_old_configurations_are_shown_without_passwords(
 ) -> None:
     ready = node.load()
     history = ConfigHistory(state_directory(node.options), 10)
-    await history.save(ready, 0.0, NO_MARKS)
-    found = await ConfigRequests(SimpleNamespace(history=history)).texts(1)  # type: ignore[arg-type]
+    await history.save(ready, 0.0)
+    found = await ConfigRequests(SimpleNamespace(history=history), None).texts(1)  # type: ignore[arg-type]
     assert found is not None
     (from_api,) = found["texts"].values()
     parser = ArgumentParser()

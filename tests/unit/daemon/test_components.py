@@ -11,9 +11,7 @@ from daemon_rig import REFUSED, Start, virtual_server
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.components import Components
-from keepalive_py.daemon.needs import needs_features
 from keepalive_py.health.events import Event, ServerDown
-from keepalive_py.system.state_directory import StateDirectory
 
 A, B = "192.0.2.1", "192.0.2.2"
 
@@ -102,41 +100,3 @@ async def test_the_components_get_events_after_the_table_has_changed(
     rig.components.add(Listener())
     await rig.verdict(REFUSED, A)
     assert set(tables) == {1}
-
-
-@pytest.mark.parametrize(
-    ("file", "is_needed"),
-    [
-        ("vrrp-masters.json", False),
-        ("health.json", False),
-        ("local_addresses.json", True),
-        ("new.json", True),
-    ],
-)
-def test_what_an_earlier_run_has_left_needs_the_features(tmp_path, file, is_needed):
-    (tmp_path / file).touch()
-    assert needs_features(Config(), StateDirectory(str(tmp_path))) is is_needed
-
-
-async def test_late_components_catch_up_before_the_first_reader():
-    calls = []
-
-    class Late(Component):
-        name = "late"
-
-        async def prepare(self, config):
-            calls.append("prepare")
-
-        async def configure(self, config):
-            calls.append("configure")
-
-    components, last = Components(), Component()
-    last.name = "last"
-    components.add(last)
-    components.add_late(lambda: components.insert(Late(), before=last), lambda config: False)
-    await components.prepare(Config())
-    await components.configure(Config())
-    assert list(components.status()) == ["last"]
-    await components.refresh()
-    await components.refresh()
-    assert (list(components.status()), calls) == (["late", "last"], ["prepare", "configure"])

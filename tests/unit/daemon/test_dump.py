@@ -5,11 +5,9 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 from daemon_rig import Rig, Start, virtual_server
 
-from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.status.dump_files import DumpFiles
@@ -58,11 +56,11 @@ def context_of(rig: Rig) -> SnapshotContext:
 
 
 def dump_files(rig, names):
-    return DumpFiles(rig.balancer.running, rig.components, AsyncMock(return_value=context_of(rig)), names)
+    return DumpFiles(rig.balancer.running, rig.runtime.basic.vrrp, rig.runtime.balancer_dumps, names)
 
 
 def check_data(rig: Rig) -> str:
-    return dump_files(rig, paths(Options(), GlobalDefs()))._check_data(context_of(rig))
+    return rig.runtime.assembly.dumps.data()
 
 
 async def test_the_outline_is_keepalived_s(start: Start) -> None:

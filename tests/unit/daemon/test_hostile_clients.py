@@ -33,6 +33,7 @@ from keepalive_py.control.http.unix_socket import ControlSocket, load_server
 from keepalive_py.daemon.options import Options
 from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment, loaded
+from unittest.mock import AsyncMock
 import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
 assert subscriptions.START_DELAY
@@ -55,7 +56,7 @@ async def main():
     engine = daemon.balancer.engine
     mistakes = []
     complain = lambda where, error: mistakes.append(f"{where}: {error!r}")
-    control = ControlSocket(daemon.backend, mistakes.append, complain)
+    control = ControlSocket(AsyncMock(return_value=daemon.backend), mistakes.append, complain)
     await load_server()
     control.open(sys.argv[2])
     await asyncio.sleep(1)

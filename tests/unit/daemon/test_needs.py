@@ -5,11 +5,14 @@ import errno
 
 import pytest
 
-from keepalive_py.daemon.needs import needs_balancer
+from keepalive_py.daemon.assembly import Assembly
+from keepalive_py.daemon.needs import starts_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
+from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.runtime import DaemonRuntime
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.system.state_directory import StateDirectory
@@ -23,8 +26,10 @@ SERVICE = (
 
 def is_needed(directory, text, **options):
     (directory / "conf").write_text(text)
-    options = Options(config_file=str(directory / "conf"), **options)
-    return needs_balancer(load(options).config, StateDirectory(str(directory / "state")), options)
+    options = Options(
+        config_file=str(directory / "conf"), state_directory=str(directory / "state"), **options
+    )
+    return not starts_vrrp_only(load(options), options)
 
 
 @pytest.mark.parametrize(
@@ -34,11 +39,13 @@ def is_needed(directory, text, **options):
         "track_file f {\nfile /run/f\n}\n",
         "bfd_instance b {\nneighbor_ip 192.0.2.3\n}\n",
         "reconcile {\n}\n",
+        "local_address_group a {\n192.0.2.7\n}\n",
+        "webhook a {\nurl http://127.0.0.1/\n}\n",
         *(
             f"global_defs {{\n{line}\n}}\n"
             for line in (
                 "lvs_flush", "lvs_flush_on_stop", "lvs_timeouts tcp 9", "lvs_sync_daemon lo inst a",
-                "enable_snmp_vrrp",
+                "enable_snmp_vrrp", "enable_dbus",
             )
         ),
     ],
@@ -53,30 +60,36 @@ def test_options_that_need_the_balancer(tmp_path, options):
     assert is_needed(tmp_path, VRRP, **options)
 
 
-@pytest.mark.parametrize(
-    ("file", "expected"), [("owned_services.json", True), ("overrides.json", True), ("health.json", False)]
-)
-def test_what_an_earlier_run_has_left_needs_the_balancer(tmp_path, file, expected):
-    (tmp_path / "state").mkdir()
-    (tmp_path / "state" / file).touch()
+@pytest.mark.parametrize(("before", "expected"), [(VRRP + SERVICE, True), (VRRP + "# other\n", False)])
+def test_what_an_earlier_run_has_left_needs_the_balancer(tmp_path, before, expected):
+    (tmp_path / "conf").write_text(before)
+    capture = load(Options(config_file=str(tmp_path / "conf"))).capture
+    Generations(StateDirectory(str(tmp_path / "state"))).add(capture, 1.0, 0, 0)
     assert is_needed(tmp_path, VRRP) is expected
 
 
 class Late(DaemonRuntime):
-    """Needs a balancer only for virtual servers, so that the test can do without a VRRP process."""
+    """Starts small although it has no instance, so that the test can do without a VRRP process."""
 
     error = None
     opened = 0
 
-    def needs_balancer(self, config):
-        return bool(config.virtual_servers)
+    def starts_vrrp_only(self):
+        return True
 
-    async def open_dataplane(self):
-        await asyncio.sleep(0)
-        if self.error:
-            raise self.error
-        self.opened += 1
-        return MemoryDataplane()
+    async def grow_for(self, config):
+        if config.virtual_servers:
+            await self.grow()
+
+    def assembly_class(self):
+        async def open_dataplane(*_):
+            await asyncio.sleep(0)
+            if self.error:
+                raise self.error
+            self.opened += 1
+            return MemoryDataplane()
+
+        return type("Memory", (Assembly,), {"open_dataplane": staticmethod(open_dataplane)})
 
 
 @pytest.fixture
@@ -86,9 +99,10 @@ async def late(tmp_path):
     loaded = load(options)
     daemon = Late(options, loaded, paths(options, loaded.settings), ServiceNotifier({}))
     await daemon.build()
-    await daemon.reloader.start()
+    await daemon.start()
     yield daemon
-    await daemon.stop()
+    if not daemon.stopping.is_set():
+        await daemon.stop()
 
 
 async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_path):
@@ -106,7 +120,7 @@ async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_p
 
 async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
     await late.reloader.reload()
-    first, second = (asyncio.create_task(late.late_balancer.require()) for _ in range(2))
+    first, second = (asyncio.create_task(late.require()) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()
     await second
@@ -116,6 +130,11 @@ async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
 
 
 async def test_no_balancer_starts_during_the_stop(late):
-    assert await late.late_balancer.settle() is None
+    await late.stop()
     with pytest.raises(KeepaliveError, match="stopping"):
-        await late.late_balancer.require()
+        await late.require()
+
+
+async def test_uptime_counts_from_the_start_and_not_from_the_first_request(late):
+    late.basic = replace(late.basic, started_monotonic=late.started_monotonic - 100)
+    assert (await late.api_backend()).status()["uptime_seconds"] >= 100

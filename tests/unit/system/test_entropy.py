@@ -9,10 +9,9 @@ import os
 import pytest
 
 from keepalive_py import dataplane
-from keepalive_py.control.http import unix_socket
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import KernelError
-from keepalive_py.system import entropy
+from keepalive_py.system import entropy, late_imports
 
 
 class Kernel:
@@ -61,8 +60,8 @@ def test_without_the_device_openssl_does_not_wait(kernel: Kernel, monkeypatch: p
 
 async def test_aiohttp_is_imported_afterwards(kernel: Kernel, monkeypatch: pytest.MonkeyPatch) -> None:
     imported: list[str] = []
-    monkeypatch.setattr(unix_socket.importlib, "import_module", imported.append)
-    loading = asyncio.create_task(unix_socket.load("no_such_module"))
+    monkeypatch.setattr(late_imports.importlib, "import_module", imported.append)
+    loading = asyncio.create_task(late_imports.load("no_such_module"))
     await asyncio.sleep(0.05)
     assert imported == []
     kernel.gather()

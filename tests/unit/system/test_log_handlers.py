@@ -19,7 +19,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.system import log, log_handlers, log_setup
 from keepalive_py.system.log_handlers import Console, LogFile, LogLine, Stream, Syslog, SyslogSocket
 
-LINE = LogLine(1795422061.5, "info", "Adding service", {"service": "[10.0.0.1]:tcp:80", "reason": "timeout"})
+LINE = LogLine(1795422061.5, "info", "Adding service", "Adding service")
 
 
 @pytest.fixture(autouse=True)
@@ -46,14 +46,22 @@ def test_the_console_form_is_keepalived_s(pipe: tuple[int, int]) -> None:
 
 
 def test_the_journal_gets_a_priority_instead_of_the_time(pipe: tuple[int, int]) -> None:
-    Console(pipe[1], "text", journal=True).write(LogLine(0.0, "warning", "x"))
+    Console(pipe[1], "text", journal=True).write(LogLine(0.0, "warning", "x", "x"))
     assert os.read(pipe[0], 999) == b"<4>x\n"
 
 
+def logged(pipe, form, text, **fields):
+    options = Options(foreground=True, log_console=True, log_syslog=False, log_format=form)
+    log_setup.configure(options, "ident", pipe[1])
+    log.info(text, **fields)
+    return os.read(pipe[0], 999)
+
+
 def test_the_json_form_has_the_fields(pipe: tuple[int, int]) -> None:
-    Console(pipe[1], "json", journal=False).write(LINE)
-    assert json.loads(os.read(pipe[0], 999)) == {
-        "time": "2026-11-23T08:21:01.500000+00:00",
+    line = json.loads(logged(pipe, "json", "Adding service", service="[10.0.0.1]:tcp:80", reason="timeout"))
+    assert list(line)[:3] == ["time", "level", "message"]
+    assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}\+00:00", line.pop("time"))
+    assert line == {
         "level": "info",
         "message": "Adding service",
         "service": "[10.0.0.1]:tcp:80",
@@ -62,14 +70,24 @@ def test_the_json_form_has_the_fields(pipe: tuple[int, int]) -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("address", "names"),
+    [
+        ("10.0.0.1", ["[10.0.0.1]:tcp:80", "10.0.0.1:80", "10.0.0.1"]),
+        ("fd00::1", ["[fd00::1]:none:80", "[fd00::1]:80", "fd00::1"]),
+    ],
+)
+def test_each_name_of_a_server_gives_the_same_address(pipe, address, names):
+    for name in names:
+        assert json.loads(logged(pipe, "json", "x", server=name))["server_address"] == address
+
+
 def test_a_text_cannot_fake_a_second_line(pipe: tuple[int, int]) -> None:
-    Console(pipe[1], "text", journal=True).write(LogLine(0.0, "info", "a\nb\udc80"))
-    assert os.read(pipe[0], 999) == b"<6>a | b\\udc80\n"
+    assert logged(pipe, "text", "a\nb\udc80 %s", server="c").endswith(b": a | b\\udc80 %s\n")
 
 
 def test_a_field_cannot_control_a_terminal_that_shows_the_json_form(pipe: tuple[int, int]) -> None:
-    Console(pipe[1], "json", journal=False).write(LogLine(0.0, "info", "x", {"by": "\x1b\x9b2J\u2028\u202e"}))
-    line = os.read(pipe[0], 999).decode()
+    line = logged(pipe, "json", "x", by="\x1b\x9b2J\u2028\u202e").decode()
     assert line.removesuffix("\n").isprintable()
     assert json.loads(line)["by"] == "\x1b\x9b2J\u2028\u202e"
 
@@ -95,7 +113,7 @@ def syslogd(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 def test_a_syslog_line(syslogd: socket.socket) -> None:
-    sink = Syslog("Keepalived_healthcheckers", "local3", "text", syslogd.getsockname())
+    sink = Syslog("Keepalived_healthcheckers", "local3", syslogd.getsockname())
     sink.write(LINE)
     text = syslogd.recv(999).decode()
     assert re.fullmatch(

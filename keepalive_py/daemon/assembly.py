@@ -1,0 +1,286 @@
+"""The whole daemon: all its parts, how they are connected, and the order in which they start and stop.
+
+Importing this module imports all code that a daemon can need. A node that only runs VRRP has the `BasicParts`
+alone, until a reload or a request needs more. To add a feature, write a `Component` and put it in the list.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from keepalive_py.announcer.component import Announcer
+from keepalive_py.announcer.routing import client_class
+from keepalive_py.announcer.service_status import ServiceSource
+from keepalive_py.announcer.vip_addresses import DriftHandler
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.ebpf.inserter import OptionInserter
+from keepalive_py.cluster.component import ClusterComponent
+from keepalive_py.cluster.membership import NodeParts
+from keepalive_py.cluster.nodes import NodeDescription
+from keepalive_py.cluster.server_health import health_of
+from keepalive_py.cluster.switch import FileSwitch
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.reconcile import DriftPolicy
+from keepalive_py.config.extensions import EXTRA_BLOCKS
+from keepalive_py.config.model import Config
+from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
+from keepalive_py.control.http.unix_socket import SERVER_MODULE
+from keepalive_py.control.service import ControlService
+from keepalive_py.daemon.balancer.bound_addresses import BoundAddresses
+from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.balancer.new_checks import run_new_checks
+from keepalive_py.daemon.components import BasicParts, Components
+from keepalive_py.daemon.control_backend import ControlBackend, config_source
+from keepalive_py.daemon.dbus_component import DbusComponent
+from keepalive_py.daemon.mibs.component import SnmpComponent
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
+from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (see below)
+from keepalive_py.daemon.reload.config_requests import ConfigRequests
+from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
+from keepalive_py.daemon.reload.pool_update import PoolUpdates
+from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
+from keepalive_py.daemon.status.context import SnapshotContext
+from keepalive_py.daemon.status.problems import BalancerProblems
+from keepalive_py.daemon.table_claim import TableClaim
+from keepalive_py.dataplane import AUTO, agent_of, choose
+from keepalive_py.dataplane.drift import VIP_MOVED
+from keepalive_py.dataplane.former import FormerDataplane
+from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
+from keepalive_py.dataplane.fullnat.patched_kernel import PatchedKernel, forwarder_of
+from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.dataplane.kernel_settings import KernelSettings
+from keepalive_py.dataplane.nftables.component import NftablesOptions
+from keepalive_py.dataplane.session_rules.component import SessionRules
+from keepalive_py.dataplane.table_sizes import TableSizes
+from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
+from keepalive_py.errors import FeatureMissing
+from keepalive_py.kernel.bpf import programs
+from keepalive_py.plan.fwmarks import FwmarkSettings
+from keepalive_py.probing import Engine
+from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.system import late_imports, log
+from keepalive_py.system.entropy import Deferred
+from keepalive_py.system.state_directory import StateDirectory
+
+__all__ = ["Assembly"]
+
+LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")  # they take long, so the start does not wait for them
+
+# What other programs load when a file has it, the daemon loads now: a reload can bring any of it.
+dict(REGISTRY)
+programs.compiled()
+for declare in EXTRA_BLOCKS.values():
+    declare()
+for routing_daemon in ROUTING_DAEMONS:
+    client_class(routing_daemon)
+
+
+class Assembly:
+    """`dbus_actions` are the methods of the daemon's object on D-Bus, by name."""
+
+    def __init__(
+        self,
+        basic: BasicParts,
+        reloader: Reloader,
+        dataplane: Dataplane,
+        dbus_actions: Mapping[str, Callable[[], None]],
+    ) -> None:
+        """Create and connect the parts. None of them changes the host before `start`."""
+        options, running, state = reloader.options, reloader.running, basic.state
+        node, vrrp, event_log = basic.node, basic.vrrp, basic.event_log
+        self.components = Components()
+        self.is_started = False
+        self._basic = basic
+        self._libraries = Deferred()
+
+        # The load balancer.
+        balancer = self.balancer = LoadBalancer(
+            running,
+            dataplane,
+            basic.engine,
+            self.components.on_events,
+            reconcile_interval=options.reconcile_interval,
+            state=state,
+            create_probes=self.create_probes,
+            log_each_check=options.log_detail > 0,
+            event_log=event_log,
+        )
+        writer = balancer.writer
+        self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
+        self._settings = KernelSettings(dataplane)
+        pools = PoolUpdates(reloader)
+        requests = ConfigRequests(reloader, pools)
+
+        # The virtual addresses.
+        modules = ModuleKeeper(state, lambda: balancer.on_change())
+        source = ServiceSource(
+            clock=basic.engine.clock,
+            services=lambda: balancer.services,
+            table=lambda: writer.mirror.present,
+            is_table_synced=lambda: writer.is_synced,
+            fwmarks=lambda: balancer.desired.fwmarks,
+            module_status=modules.standing,
+        )
+        drift = DriftHandler(
+            lambda: writer.policy.drift is DriftPolicy.REPAIR,
+            lambda text: writer.drift.count(VIP_MOVED, text),
+        )
+        diagnosis = Diagnosis(
+            DiagnosisSource(writer, source.fwmarks, lambda: running.loaded.diagnostics), node
+        )
+        announcer = Announcer(source, dataplane, drift, event_log, balancer.statistics.events, node)
+        balancer.on_change = announcer.wake
+        bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
+        self._holders = announcer, vrrp, bound
+
+        # The cluster.
+        replicator = SessionReplicator(forwarder_of(dataplane), state)
+        description = NodeDescription(
+            lambda: balancer.services, node.addresses, lambda: replicator.published_address, requests
+        )
+        cluster = self.cluster = ClusterComponent(
+            NodeParts(
+                balancer.overrides,
+                description,
+                FileSwitch(lambda: balancer.services, requests, lambda: run_new_checks(balancer)),
+                state,
+                requests,
+                replicator.on_nodes,
+                lambda endpoints: health_of(balancer.services, endpoints),
+                lambda: node.drains.of(None, time.time()),
+            )
+        )
+        cluster_drains = ClusterDrains(balancer)
+        description.completed_drains, cluster_drains.on_change = cluster_drains.completed, self._tell_cluster
+
+        # The readers.
+        context = SnapshotContext(balancer, self.components, basic.started_at)
+        self.dumps = BalancerDumps(context)
+        self.backend = ControlBackend(context, requests, config_source(options), basic.started_monotonic)
+        control = ControlService(self.backend, log.warning, log.internal_error)
+        self.backend.webhooks = control.status
+
+        # `prepare`, `configure` and `close` go through the list from the top, `release` from the bottom.
+        components: list[Component] = [
+            node,
+            self._claim,
+            self._settings,
+            FormerDataplane(dataplane, state),
+            NftablesOptions(dataplane.name),
+            SessionRules(dataplane, source.fwmarks),
+            TableSizes(dataplane.name),
+            HaSuspend(
+                balancer
+            ),  # before the announcer, which may wait for a drain: it decides what is checked
+            modules,  # before the announcer, which asks for their state
+            OptionInserter(forwarder_of(dataplane), state),
+            PatchedKernel(dataplane),
+            replicator,  # before the announcer: a node needs its copies before it gets traffic
+            diagnosis,  # before the announcer and VRRP, which follow its verdict
+            announcer,
+            vrrp,
+            LocalAddresses(
+                dataplane.name, state.path
+            ),  # after the announcer, which withdraws while they exist
+            balancer.event_checks,
+            balancer.overrides,
+            balancer.flow_expiry,
+            cluster_drains,
+            bound,
+            pools,
+            cluster,  # after the overrides, which it changes
+            IgnoredSettings(running, dataplane.service_options),
+            basic.reload_time,
+            basic.auto_priority,
+            basic.notifier,  # after all that cause events: its scripts and mails are the last to end
+            BalancerProblems(balancer, reloader),
+            SnmpComponent(context, vrrp, options),
+            DbusComponent(vrrp, dbus_actions),
+            basic.watch,
+            basic.stored_data,
+            basic.control_socket,  # at a stop the API is the first to go
+            control,  # last: webhooks report what the others do
+        ]
+        self.components.add(*components)
+
+    @staticmethod
+    async def open_dataplane(config: Config, options: Options, state: StateDirectory) -> Dataplane:
+        """Raises KeepaliveError, OSError."""
+        name = options.dataplane
+        log.logger.debug("Initializing ipvs")
+        if name == AUTO and not options.serve_checkers:  # for the sync daemon, which only IPVS has
+            with contextlib.suppress(FeatureMissing):
+                ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
+                await ipvs.open()
+                return ipvs
+            name = "memory"
+        return await choose(
+            name,
+            namespace=config.global_defs.net_namespace_ipvs,
+            warn=log.warning if config.virtual_servers else log.logger.debug,
+            agent=agent_of(config),
+            marks=FwmarkSettings.of(config.global_defs),
+            state=state,
+        )
+
+    def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+        return Probes(engine, REGISTRY, on_verdict)
+
+    async def adopt(self) -> None:
+        """Claim and read the table: the steps of a start that can fail. Raises KeepaliveError, OSError."""
+        try:
+            await self._claim.start(self.balancer.running.config)
+            await self.balancer.adopt()
+        except BaseException:
+            await self.close()
+            raise
+
+    async def start(self, running: Components) -> None:
+        """Start the table, the checks, and the components that are not `running` yet."""
+        basic, balancer, config = self._basic, self.balancer, self.balancer.running.config
+        basic.node.holders[:], basic.node.on_change = self._holders, self._tell_cluster
+        basic.vrrp.connect(balancer.event_checks.bfd, lambda: balancer.services, self._settings.on_vrrp_role)
+        starting = Components(*(each for each in self.components if each not in running))
+        await starting.prepare(config)  # subscribers of events exist from here on
+        await balancer.start()
+        await starting.configure(config)
+        self.is_started = True
+
+    @property
+    def is_working(self) -> bool:
+        """False if the writer of the table has ended."""
+        return not self.is_started or self.balancer.table_task.is_running
+
+    async def import_libraries(self) -> None:
+        """Return when they are imported, or at once if that has to wait for random numbers."""
+
+        async def import_all() -> None:
+            with log.guard("the import of libraries"):
+                for module in LIBRARIES:
+                    await late_imports.load(module)
+
+        await self._libraries.run(import_all)
+
+    async def stop(self, *, keep_table: bool) -> None:
+        """Stop as keepalived does: first the real servers leave the table, then the services."""
+        await self._libraries.cancel()
+        keep_table = keep_table or await self._claim.is_shared()
+        await self.components.release(keep_table=keep_table)
+        self.components.on_events(await self.balancer.stop(keep_table=keep_table))
+        await self.components.close(keep_table=keep_table)
+
+    async def close(self) -> None:
+        await self.balancer.writer.dataplane.close()
+        self._claim.give_up()
+
+    def _tell_cluster(self) -> None:
+        self.cluster.on_events(())

@@ -1,0 +1,99 @@
+"""Imports after the start. The files may have been replaced by then, and a process never runs two versions.
+
+`guard` makes every import of this package compare the installed files with those of the start. It is a finder
+in `sys.meta_path` that finds nothing, so no import can forget it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import importlib
+import os
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from types import ModuleType
+from typing import Final
+
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.system import entropy
+from keepalive_py.system.switch_interval import short_switch_interval
+
+__all__ = ["ProgramReplaced", "guard", "load", "obstacle"]
+
+PACKAGE: Final = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+PREFIX: Final = "keepalive_py."
+
+
+class ProgramReplaced(KeepaliveError):
+    def __init__(self) -> None:
+        super().__init__(
+            "this needs code that the daemon has not loaded, and the installed version is no longer the"
+            f" running one: upgrade the daemon with `kill -s RTMIN+10 {os.getpid()}`, or restart it"
+        )
+
+
+class VersionGuard:
+    """The sizes of the files tell apart builds that have the same version, such as a patched one."""
+
+    def __init__(self, package: str = PACKAGE) -> None:
+        self._package = package
+        self._version = self._read_version()
+        self._sizes = {path: _size_of(path) for path in _source_files(package)}
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+        """Raises ProgramReplaced."""
+        if name.startswith(PREFIX):
+            base = os.path.join(self._package, *name.removeprefix(PREFIX).split("."))
+            if self.is_replaced((f"{base}.py", f"{base}/__init__.py")):
+                raise ProgramReplaced
+
+    def is_replaced(self, paths: Iterable[str] = ()) -> bool:
+        """Compare the version and these files, by default all."""
+        return self._read_version() != self._version or any(
+            _size_of(path) != self._sizes.get(path) for path in paths or self._sizes
+        )
+
+    def _read_version(self) -> bytes:
+        """Raises OSError if the answer is unknown, as without descriptors."""
+        with contextlib.suppress(FileNotFoundError), open(f"{self._package}/_version.py", "rb") as file:
+            return file.read()
+        return b""
+
+
+def _source_files(package: str) -> Iterator[str]:
+    for directory, folders, names in os.walk(package):
+        folders[:] = [folder for folder in folders if folder != "__pycache__"]
+        yield from (f"{directory}/{name}" for name in names if name.endswith(".py"))
+
+
+def _size_of(path: str) -> int | None:
+    try:
+        return os.stat(path).st_size
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+
+
+def guard() -> None:
+    """Let this process import only the version that is installed now."""
+    sys.meta_path.insert(0, VersionGuard())
+
+
+def obstacle() -> str:
+    """Return why a process that is started now would not have this version, or ""."""
+    is_replaced = any(each.is_replaced() for each in sys.meta_path if isinstance(each, VersionGuard))
+    return str(ProgramReplaced()) if is_replaced else ""
+
+
+async def load(module: str) -> None:
+    """Import a large module in a thread, once aiohttp would not wait for random numbers. Its objects stay for
+    good: without `freeze`, each full garbage collection would hold the event loop for 50 ms."""
+    present = sys.modules.get(module)
+    # While another thread imports it, `import` here would hold the event loop until the end.
+    if present is not None and not getattr(present.__spec__, "_initializing", False):
+        return
+    await entropy.wait_available()
+    with short_switch_interval():
+        await asyncio.to_thread(importlib.import_module, module)
+    gc.freeze()
