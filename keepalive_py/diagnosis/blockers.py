@@ -2,28 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Final
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
-from keepalive_py.net import Address, Family, family_of
+from keepalive_py.kernel.listeners import Listener
+from keepalive_py.net import Address, Family, Protocol, family_of
+from keepalive_py.node.addresses import Fitness
 from keepalive_py.plan.steps import AddDestination, AddLocalAddress, AddService
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
+
+# A host has these whatever its virtual addresses are for: SSH, DHCP, RPC, NTP, SNMP, BGP, BFD, node_exporter.
+HOST_PORTS: Final = frozenset((22, 68, 111, 123, 161, 179, 546, 3784, 3785, 4784, 9100))
+FIRST_EPHEMERAL_PORT: Final = 32768
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conditions:
     """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
-    `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`."""
+    `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`. `programs`: the
+    sockets for which `may_serve_clients` holds."""
 
     absent: str = ""
     forwarding_off: frozenset[Family] = frozenset()
     routed: tuple[Forwarding, ...] = TRANSLATED
     refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)
+    has_ipvs: bool = False
+    programs: frozenset[Listener] = frozenset()
+
+
+def may_serve_clients(listener: Listener) -> bool:
+    address, port = listener.endpoint.address, listener.endpoint.port
+    if port >= FIRST_EPHEMERAL_PORT:
+        return listener.protocol is Protocol.TCP and not address.is_unspecified
+    return port not in HOST_PORTS or not address.is_unspecified
 
 
 def translated_families(config: Config) -> set[Family]:
@@ -66,12 +83,18 @@ def unforwarded(
     return [server for server in routed if not is_local(server.endpoint.address)]
 
 
-def forwarding_problem(service: Service) -> Problem:
+def is_cut_off(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> bool:
+    """Return whether the clients of these servers certainly fail. IPVS delivers requests without forwarding,
+    and UDP may need no answer."""
+    is_one_way = conditions.has_ipvs and service.key.protocol not in (Protocol.TCP, Protocol.SCTP)
+    return bool(cut_off) and not is_one_way
+
+
+def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:
     name = dotted(FORWARDING[service.key.family])
-    what = "forwarding is off, so the answers of NAT and FULLNAT servers are dropped"
-    return Problem(
-        "forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", Severity.CRITICAL
-    )
+    what = "forwarding is off, so the answers of NAT and FULLNAT servers do not reach other hosts"
+    severity = Severity.CRITICAL if is_certain else Severity.WARNING
+    return Problem("forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", severity)
 
 
 def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> str:
@@ -79,17 +102,20 @@ def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server])
     refused = conditions.refusals.get(service.table_key, {})
     if conditions.absent:
         return conditions.absent
-    if cut_off and len(cut_off) == len(service.servers):
+    if is_cut_off(service, conditions, cut_off) and len(cut_off) == len(service.servers):
         return f"{dotted(FORWARDING[service.key.family])} is 0"
     if all(server.forwarding is Forwarding.FNAT for server in service.servers) and AddLocalAddress in refused:
         return refused[AddLocalAddress]
     return refused.get(AddService) or refused.get(AddDestination, "")
 
 
-def obstacles(
-    blockers: Iterable[tuple[ServiceKey, str]], managed: ManagedAddresses, absent: str
-) -> dict[Address, str]:
-    """Return the addresses of which every service has a blocker.
+def fitness(
+    blockers: Iterable[tuple[ServiceKey, str]],
+    managed: ManagedAddresses,
+    absent: str,
+    programs: Collection[Listener],
+) -> Fitness:
+    """Find the addresses of which every service has a blocker, and on which no program listens.
 
     The addresses of a firewall mark are known only if a `vip` block names it. So a mark that works protects
     all addresses of its family, and one that does not costs the others only if there is no dataplane."""
@@ -108,8 +134,12 @@ def obstacles(
     for address in managed.named if absent else ():
         if marks[family_of(address)]:
             reasons.setdefault(address, [absent])
-    return {
-        address: texts[0]
-        for address, texts in reasons.items()
-        if all(texts) and all(marks[family_of(address)].values())
-    }
+    in_use = frozenset(
+        address
+        for address in {*reasons, *managed.named}
+        if not all(reasons.get(address, ()))
+        or not all(marks[family_of(address)].values())
+        or (not absent and any(program.takes(address) for program in programs))
+    )
+    obstacles = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
+    return Fitness(obstacles, in_use, bool(absent))

@@ -14,18 +14,21 @@ from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import Conditions
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.half_open import MIN_STUCK, HalfOpenTracker, read_sample, traffic_stamp
-from keepalive_py.diagnosis.host import Host, is_forwarding_off
+from keepalive_py.diagnosis.host import Host
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.report import problems_of
 from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.listeners import LISTENING, Listener, listeners, own_inodes
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.net import Address, Endpoint, Family, Protocol
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.node.addresses import Fitness
 from keepalive_py.node.component import Node
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -88,7 +91,7 @@ class Diagnosis(Component):
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
         if not config.virtual_servers or not (is_kernel or self._dataplane.name == "dpvs" or self._missing):
             self._found.pop("connections")
-            self._node.set_obstacles({})
+            self._node.set_fitness(Fitness())
             return
         self._families = blockers.translated_families(config) if is_kernel else set()
         await self._guarded("forwarding", lambda: self._watch_forwarding(is_new=True))
@@ -170,13 +173,15 @@ class Diagnosis(Component):
             forwarding_off=off,
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
+        if conditions != Conditions():
+            conditions = replace(conditions, programs=(await self._in_thread(_programs))[0])
         before = self._conditions
         if conditions == before and not is_new:
             return 0.0
-        problems, obstacles = list[Problem](), dict[Address, str]()
+        problems, fitness = list[Problem](), Fitness()
         if conditions != Conditions():
             config, marks = self._config, self._source.fwmarks()
-            (problems, obstacles), _ = await self._in_thread(
+            (problems, fitness), _ = await self._in_thread(
                 lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
             )
         if self._missing:
@@ -189,7 +194,7 @@ class Diagnosis(Component):
             self._writer.schedule_read()  # local addresses were refused meanwhile
         self._conditions = conditions
         self._set_problems("forwarding", problems)
-        self._node.set_obstacles(obstacles)
+        self._node.set_fitness(fitness)
         return 0.0
 
     async def _watch_dpvs(self) -> float:
@@ -249,20 +254,29 @@ class Diagnosis(Component):
         return any(end.address == server for entry in by_mark if entry for end in entry.destinations)
 
 
+def _programs() -> frozenset[Listener]:
+    return frozenset(
+        each for kind in LISTENING for each in listeners(kind) if blockers.may_serve_clients(each)
+    )
+
+
 def _find_obstacles(
     config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
-) -> tuple[list[Problem], dict[Address, str]]:
+) -> tuple[list[Problem], Fitness]:
     problems, reasons = [], []
     if conditions.forwarding_off:
-        conditions = replace(conditions, routed=routed_methods(dataplane))
+        conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == "ipvs")
     with contextlib.closing(Host()) as host:
         own = {each.ip for _, each in host.addresses} if conditions.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):
         cut_off = blockers.unforwarded(service, conditions, lambda each: each in own or each.is_loopback)
         if cut_off:
-            problems.append(blockers.forwarding_problem(service))
+            is_certain = blockers.is_cut_off(service, conditions, cut_off)
+            problems.append(blockers.forwarding_problem(service, is_certain=is_certain))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
-    return merged(problems), blockers.obstacles(reasons, ManagedAddresses(config), conditions.absent)
+    ours = own_inodes() if conditions.programs else set()
+    programs = [each for each in conditions.programs if each.inode not in ours]
+    return merged(problems), blockers.fitness(reasons, ManagedAddresses(config), conditions.absent, programs)
 
 
 def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:

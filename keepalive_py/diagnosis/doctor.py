@@ -14,7 +14,7 @@ from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of, choose, in_use
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
-from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
+from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, is_forwarding_off, read_sysctl
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
 from keepalive_py.dataplane.ipvs import IpvsDataplane
@@ -28,7 +28,6 @@ from keepalive_py.diagnosis.half_open import (
     read_sample,
     target_of,
 )
-from keepalive_py.diagnosis.host import is_forwarding_off
 from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.path_checks import Path
 from keepalive_py.diagnosis.prober import Prober
@@ -159,7 +158,7 @@ class Doctor:
 
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
         off = frozenset(filter(is_forwarding_off, Family))
-        conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed)
+        conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
         paths: list[tuple[Report, list[Path]]] = []
         budget = MAX_PROBED
         for service, report in examined:
@@ -180,8 +179,9 @@ class Doctor:
             self._probe(checks, prober, paths)
 
     def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
-        if blockers.unforwarded(service, conditions, checks.host.is_local):
-            return failed(Step.FORWARDING, blockers.forwarding_problem(service))
+        if cut_off := blockers.unforwarded(service, conditions, checks.host.is_local):
+            is_certain = blockers.is_cut_off(service, conditions, cut_off)
+            return failed(Step.FORWARDING, blockers.forwarding_problem(service, is_certain=is_certain))
         is_installed = checks.has_ipvs and service.table_key in (self._table or {})
         if (
             is_installed

@@ -11,10 +11,9 @@ import struct
 from collections.abc import Iterator
 from functools import cached_property
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
-from pathlib import Path
 from typing import Final, NamedTuple
 
-from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, read_sysctl
+from keepalive_py.dataplane.fullnat.sysctl import SETTINGS
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.namespaces import thread_net
@@ -36,7 +35,6 @@ ARPHRD_ETHER: Final = 1
 NUD_VALID: Final = 0xDE
 # The answers for routes that are missing, `unreachable`, `blackhole` and `prohibit`.
 NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES, errno.EOPNOTSUPP)
-SETTINGS: Final = {Family.INET: "net/ipv4/conf", Family.INET6: "net/ipv6/conf"}
 
 
 class Link(NamedTuple):
@@ -173,23 +171,9 @@ class Host:
             raise KernelError("read the network of this host", errno.ENOBUFS) from None
 
 
-def link_setting(family: Family, link: str, name: str) -> int:
-    """Return a setting of an interface or of `all`; 0 if the kernel does not have it."""
-    return int(read_sysctl(f"{SETTINGS[family]}/{link}/{name}") or 0)
-
-
 def sysctl_command(family: Family, link: str, name: str, value: int) -> str:
     """Return the argument of `sysctl -w`, which has a slash for a dot in the name of an interface."""
     return f"{SETTINGS[family].replace('/', '.')}.{link.replace('.', '/')}.{name}={value}"
-
-
-def is_forwarding_off(family: Family) -> bool:
-    """Return whether no interface forwards. One can although the setting for all is 0."""
-    if read_sysctl(FORWARDING[family]) != "0":
-        return False
-    name = "forwarding" if family is Family.INET else "force_forwarding"
-    links = (path.name for path in Path("/proc/sys", SETTINGS[family]).iterdir())
-    return not any(link_setting(family, link, name) for link in links if link not in ("default", "lo"))
 
 
 def has_kernel_fullnat() -> bool:

@@ -10,10 +10,10 @@ from typing import Final
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
+from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, link_setting, read_sysctl
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
-from keepalive_py.diagnosis.host import Host, Route, has_kernel_fullnat, link_setting, sysctl_command
+from keepalive_py.diagnosis.host import Host, Route, has_kernel_fullnat, sysctl_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.diagnosis.ruleset import FAMILIES, KernelRuleset
 from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import struct
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
-from itertools import islice
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane.fullnat.sysctl import link_setting
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet
-from keepalive_py.diagnosis.host import Host, Link, link_setting, sysctl_command
+from keepalive_py.diagnosis.host import Host, Link, sysctl_command
 from keepalive_py.diagnosis.node_checks import (
     SILENT_ARP,
     SYN,
@@ -25,7 +24,7 @@ from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed,
 from keepalive_py.diagnosis.ruleset import KernelRuleset
 from keepalive_py.diagnosis.services import TRANSLATED, Server
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.listeners import LISTENING, listeners
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 
@@ -37,7 +36,6 @@ TUNNEL_KINDS: Final = {
     "ip6gre0": "ip6gre",
     "ip6tnl0": "ip6tnl",
 }
-LISTENING: Final = {Protocol.TCP: "0A", Protocol.UDP: "07"}  # states in /proc/net
 # Addresses for documentation, whose route is the default route. Nothing is sent to them.
 ANY_CLIENT: Final = {
     Family.INET: ip_address("203.0.113.254"),
@@ -93,7 +91,7 @@ def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
         )
         return
     if server.tunnel.type is TunnelType.GUE and all(
-        each.port != server.tunnel.port for each in _sockets(Protocol.UDP)
+        each.endpoint.port != server.tunnel.port for each in listeners(Protocol.UDP)
     ):
         evidence = f"UDP port {server.tunnel.port} is closed"
         yield _critical(Step.TUNNEL, role, "no_tunnel", "there is no endpoint for GUE", evidence, command)
@@ -176,28 +174,11 @@ def _firewall(host: Host, role: Role) -> Finding:
     return firewall_result(target.family)
 
 
-def _sockets(protocol: Protocol) -> Iterator[Endpoint]:
-    """Yield the listening sockets. Addresses are words of 32 bits in the byte order of the host."""
-    for suffix in ("", "6"):
-        with (
-            contextlib.suppress(FileNotFoundError),
-            (thread_net() / f"{protocol.name.lower()}{suffix}").open() as lines,
-        ):
-            for words in map(str.split, islice(lines, 1, None)):
-                if words[3] == LISTENING[protocol]:
-                    text, port = words[1].split(":")
-                    numbers = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
-                    address = ip_address(struct.pack(f"={len(numbers)}I", *numbers))
-                    yield Endpoint(getattr(address, "ipv4_mapped", None) or address, int(port, 16))
-                elif protocol is Protocol.TCP:  # listeners come first
-                    break
-
-
 def _listener(role: Role) -> Finding:
     target = role.target
     if role.protocol not in LISTENING or not target.port:
         return untested(Step.LISTENER, "it is only known for one port of TCP or UDP")
-    bound = [each for each in _sockets(role.protocol) if each.port == target.port]
+    bound = [each.endpoint for each in listeners(role.protocol) if each.endpoint.port == target.port]
     for each in bound:
         is_wildcard = each.address.is_unspecified and each.address.version >= target.address.version
         is_any = (

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
-__all__ = ["AddressHolder", "AddressState", "HeldAddress"]
+__all__ = ["AddressHolder", "AddressState", "Fitness", "HeldAddress"]
 
 
 class AddressState(enum.Enum):
@@ -29,6 +29,16 @@ class HeldAddress:
     address: Address
     state: AddressState
     is_exclusive: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Fitness:
+    """`obstacles` are the addresses that certainly serve no client on this node, each with the reason.
+    `in_use` are those on which a service or a local program may."""
+
+    obstacles: Mapping[Address, str] = field(default_factory=dict)
+    in_use: frozenset[Address] = frozenset()
+    lacks_dataplane: bool = False
 
 
 class AddressHolder(Protocol):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.net import Address
-from keepalive_py.node.addresses import AddressHolder, AddressState, HeldAddress
+from keepalive_py.node.addresses import AddressHolder, AddressState, Fitness, HeldAddress
 from keepalive_py.node.drains import Drains
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -22,15 +22,13 @@ __all__ = ["Node"]
 
 
 class Node(Component):
-    """The `holders` follow `drains` and `obstacles`, and call `on_change` when an address changes its state.
-
-    `obstacles` are the addresses of which no service can be forwarded, each with the reason."""
+    """The `holders` follow `drains` and `fitness`, and call `on_change` when an address changes state."""
 
     name = "node"
 
     def __init__(self, state: StateDirectory) -> None:
         self.drains = Drains(state, self._wake_holders)
-        self.obstacles: Mapping[Address, str] = {}
+        self.fitness = Fitness()
         self.holders: list[AddressHolder] = []
         self.on_change: Callable[[], None] = lambda: None
 
@@ -66,21 +64,27 @@ class Node(Component):
             states[held.address] = min(held.state, states.get(held.address, held.state), key=order.index)
         return states
 
-    def set_obstacles(self, obstacles: Mapping[Address, str]) -> None:
-        if obstacles != self.obstacles:
-            self.obstacles = obstacles
+    @property
+    def obstacles(self) -> Mapping[Address, str]:
+        return self.fitness.obstacles
+
+    def set_fitness(self, fitness: Fitness) -> None:
+        if fitness != self.fitness:
+            self.fitness = fitness
             self._wake_holders()
 
     def reason_to_yield(self, addresses: Collection[Address]) -> str:
         """Return why addresses that move together should be on another node, or ""."""
+        return self.drain_of(addresses) or self.obstacle_of(addresses)
+
+    def drain_of(self, addresses: Collection[Address]) -> str:
         now = time.time()
-        for name in (None, *addresses):
-            if (drain := self.drains.of(name, now)) is not None:
-                return str(drain)
-        for address in addresses:
-            if address in self.obstacles:
-                return f"cannot forward {address}: {self.obstacles[address]}"
-        return ""
+        drains = (self.drains.of(name, now) for name in (None, *addresses))
+        return next((str(drain) for drain in drains if drain is not None), "")
+
+    def obstacle_of(self, addresses: Collection[Address]) -> str:
+        blocked = (address for address in addresses if address in self.obstacles)
+        return next((f"cannot forward {address}: {self.obstacles[address]}" for address in blocked), "")
 
     def _wake_holders(self) -> None:
         for holder in self.holders:

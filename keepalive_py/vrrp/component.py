@@ -128,8 +128,7 @@ class VrrpComponent(Component):
             await self._stop_worker(keep=False)
         elif self._worker is not None:
             self._rename(match_routers(before.routers, self._settings.routers))
-            values = self._trackers.values
-            self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
+            self._worker.send(self._configuration())
             self._worker.send(self._scripts)
             self._worker.send_heartbeats()
             self._request_status()
@@ -141,8 +140,13 @@ class VrrpComponent(Component):
         routers = (replace(each, **changes) if each.name == name else each for each in self._settings.routers)
         self._settings = replace(self._settings, routers=tuple(routers))
         if self._worker is not None:
-            values = self._trackers.values
-            self._worker.send(messages.Configure(self._settings, yielding=self._yielding(), values=values))
+            self._worker.send(self._configuration())
+
+    def _configuration(self) -> messages.Configure:
+        return messages.Configure(
+            self._settings, yielding=self._yielding(), values=self._trackers.values,
+            unfit=frozenset(self._unfit()),
+        )  # fmt: skip
 
     def send_gratuitous(self, name: str) -> None:
         if self._worker is not None:
@@ -221,12 +225,13 @@ class VrrpComponent(Component):
     # ------------------------------------------------------------ as holder of addresses
 
     def addresses(self) -> Iterator[HeldAddress]:
+        unfit = self._unfit()
         for name, addresses in self._addresses_by_instance().items():
             if name in self._masters:
                 state = AddressState.SERVING
             elif self._is_drained(addresses):
                 state = AddressState.DRAINED
-            elif self._instances.get(name, {}).get("state") == "BACKUP":
+            elif self._instances.get(name, {}).get("state") == "BACKUP" and name not in unfit:
                 state = AddressState.STANDBY
             else:
                 state = AddressState.UNFIT
@@ -234,11 +239,15 @@ class VrrpComponent(Component):
 
     def wake(self) -> None:
         if self._worker is not None:
-            self._worker.send(messages.YieldMastership(self._yielding()))
+            self._worker.send(messages.YieldMastership(self._yielding(), frozenset(self._unfit())))
 
     def problems(self) -> Iterator[Problem]:
         if self._worker is not None:
             yield from self._worker.problems()
+        for name, reason in self._unfit().items():
+            what = "is master only while no other node can forward"
+            remedy = "mend the cause; the instance returns by itself"
+            yield Problem("vrrp_unfit", what, f"vrrp_instance {name}", reason, remedy)
         for name, addresses in self._addresses_by_instance().items():
             status, where = self._instances.get(name, {}), f"vrrp_instance {name}"
             faults = dict(status.get("faults", {}))
@@ -254,9 +263,13 @@ class VrrpComponent(Component):
                 evidence = f"from {refused['address']}: {refused['reason']}"
                 yield Problem("vrrp_advert_refused", what, where, evidence, remedy)
 
-    def _addresses_by_instance(self) -> dict[str, list[Address]]:
+    def _addresses_by_instance(self, *, only_tracked: bool = False) -> dict[str, list[Address]]:
         return {
-            each.name: [line.address for line in (*each.virtual_addresses, *each.excluded_addresses)]
+            each.name: [
+                line.address
+                for line in (*each.virtual_addresses, *each.excluded_addresses)
+                if line.is_tracked or not only_tracked
+            ]
             for each in self._settings.interfaces.instances
         }
 
@@ -264,11 +277,29 @@ class VrrpComponent(Component):
         return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
 
     def _yielding(self) -> dict[str, str]:
+        """Return the instances that stay out even as the last node: drained ones, and those whose services
+        have no dataplane."""
+        tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
         return {
             name: reason
             for name, addresses in self._addresses_by_instance().items()
-            if (reason := self._node.reason_to_yield(addresses))
+            if (reason := self._node.drain_of(addresses) or self._node.obstacle_of(tracked.get(name, ())))
         }
+
+    def _unfit(self) -> dict[str, str]:
+        """Return the instances that a fit node should take, with the reason. The addresses of a sync group
+        move together, so one that is in use keeps them all."""
+        fitness = self._node.fitness
+        if not fitness.obstacles or fitness.lacks_dataplane:
+            return {}
+        every, tracked = self._addresses_by_instance(), self._addresses_by_instance(only_tracked=True)
+        groups = {name: group.members for group in self._settings.groups for name in group.members}
+        unfit = {}
+        for members in dict.fromkeys(groups.get(name, (name,)) for name in every):
+            reason = self._node.obstacle_of([address for name in members for address in tracked[name]])
+            if reason and all(fitness.in_use.isdisjoint(every[name]) for name in members):
+                unfit.update(dict.fromkeys(members, reason))
+        return unfit
 
     # ------------------------------------------------------------ the process
 
@@ -308,7 +339,7 @@ class VrrpComponent(Component):
         """Yield the whole state. After a crash the addresses are still set, and masters continue."""
         yield messages.Configure(
             self._settings, tuple(sorted(self._masters)), self._options.state.path, self._yielding(),
-            self._inherited, self._trackers.values, predecessor, alarm,
+            self._inherited, self._trackers.values, predecessor, alarm, frozenset(self._unfit()),
         )  # fmt: skip
         yield self._scripts
         yield messages.RequestStatus()

@@ -33,7 +33,7 @@ class VrrpCore:
         elif isinstance(message, messages.TrackerValues):
             self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):
-            self.speaker.yield_mastership(message.reasons)
+            self.speaker.yield_mastership(message.reasons, message.unfit)
         elif isinstance(message, messages.SendGratuitous):
             port = self.speaker.ports.get(message.instance)
             if port is not None and port.router.state is RouterState.MASTER:

@@ -53,9 +53,9 @@ class GoOn:
 @dataclass(frozen=True, slots=True)
 class Configure:
     """Use these settings. `masters`: instances that were masters in the previous process and continue.
-    `state_directory`: "" if nothing is saved. `yielding`: see YieldMastership; it has to be known at the
-    start, because a router with priority 255 is master at once. `inherited`: masters that were taken over
-    from keepalived. `values`: all known results of tracked objects. `predecessor`: the descriptor of the
+    `state_directory`: "" if nothing is saved. `yielding`, `unfit`: see YieldMastership; they have to be known
+    at the start, because a router with priority 255 is master at once. `inherited`: masters that were taken
+    over from keepalived. `values`: all known results of tracked objects. `predecessor`: the descriptor of the
     socket to the process that this one continues. `alarm`: that of the timer of `event_loop`."""
 
     settings: VrrpSettings
@@ -66,6 +66,7 @@ class Configure:
     values: Mapping[TrackedObject, int] = field(default_factory=dict)
     predecessor: int | None = None
     alarm: int | None = None
+    unfit: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +86,11 @@ class RequestStatus:
 
 @dataclass(frozen=True, slots=True)
 class YieldMastership:
-    """These instances hand their addresses over to another node, each for its reason. Others take part."""
+    """These instances hand their addresses over to another node, each for its reason. Those in `unfit` do
+    so only if the other node is fit. Others take part."""
 
     reasons: Mapping[str, str]
+    unfit: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 `net.ipv4.vs.conntrack` = 1 has conntrack, and with it nf_tables, see the connections of IPVS. We set it, and
 set it back when the last FULLNAT service is gone. `net.ipv4.ip_forward` (for IPv6
 `net.ipv6.conf.all.forwarding`) = 1 makes the node a router: that is for the operator to decide, so it is only
-checked.
+checked. Forwarding on single interfaces is enough.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from keepalive_py.system.atomic_write import write_setting
 
 CONNTRACK: Final = "net/ipv4/vs/conntrack"
 FORWARDING: Final = {Family.INET: "net/ipv4/ip_forward", Family.INET6: "net/ipv6/conf/all/forwarding"}
+SETTINGS: Final = {Family.INET: "net/ipv4/conf", Family.INET6: "net/ipv6/conf"}
 NO_CONNTRACK: Final = "FULLNAT needs a kernel with CONFIG_IP_VS_NFCT"
 
 Refusal = tuple[int, str]  # errno, hint
@@ -36,6 +37,26 @@ def dotted(name: str) -> str:
     return name.replace("/", ".")
 
 
+def link_setting(family: Family, link: str, name: str) -> int:
+    """Return a setting of an interface or of `all`; 0 if the kernel does not have it."""
+    return int(read_sysctl(f"{SETTINGS[family]}/{link}/{name}") or 0)
+
+
+def forwards_from(family: Family, link: str) -> bool:
+    """Return whether the kernel forwards the packets that arrive on an interface."""
+    if family is Family.INET:
+        return bool(link_setting(family, link, "forwarding"))
+    return bool(link_setting(family, "all", "forwarding") or link_setting(family, link, "force_forwarding"))
+
+
+def is_forwarding_off(family: Family) -> bool:
+    """Return whether no interface forwards. One can although the setting for all is 0."""
+    if read_sysctl(FORWARDING[family]) != "0":
+        return False
+    links = (path.name for path in Path("/proc/sys", SETTINGS[family]).iterdir())
+    return not any(forwards_from(family, link) for link in links if link not in ("default", "lo"))
+
+
 class FullnatSysctls:
     """The settings of one network namespace (None: that of this process)."""
 
@@ -50,18 +71,18 @@ class FullnatSysctls:
         if refusal is not None:
             return dict.fromkeys(families, refusal)
         return {
-            family: (errno.EHOSTUNREACH, _hint(FORWARDING[family]))
-            for family in families
-            if self._read(FORWARDING[family]) == "0"
+            family: (errno.EHOSTUNREACH, _hint(FORWARDING[family])) for family in self._unforwarded(families)
         }
 
     def unmet_requirements(self, families: Collection[Family]) -> list[str]:
         """Return what these families lack that we do not set. Nothing is changed."""
         if families and self._with_ipvs and not self._read(CONNTRACK):
             return [NO_CONNTRACK]
-        return [
-            _hint(FORWARDING[family]) for family in sorted(families) if self._read(FORWARDING[family]) == "0"
-        ]
+        return [_hint(FORWARDING[family]) for family in self._unforwarded(families)]
+
+    def _unforwarded(self, families: Collection[Family]) -> list[Family]:
+        off = [family for family in sorted(families) if self._read(FORWARDING[family]) == "0"]
+        return run_in(self._namespace, lambda: list(filter(is_forwarding_off, off))) if off else []
 
     def enable_tracking(self) -> Refusal | None:
         """Have conntrack follow the connections of IPVS, or return why that is impossible."""

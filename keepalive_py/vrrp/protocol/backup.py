@@ -26,6 +26,7 @@ class BackupRole:
         self._master_interval = router.settings.advert_interval
         self._preempt_at = NEVER
         self._was_late = False
+        self._outranks_master = False  # it would preempt if it were fit
         self._repeated_priority = 0  # our priority while equal adverts need no decision
         self._repeated_time = 0.0  # master_down_time with it
 
@@ -48,7 +49,7 @@ class BackupRole:
 
     def end(self) -> None:
         """Forget what this backup was waiting for."""
-        self.wants_master = False
+        self.wants_master = self._outranks_master = False
         self._preempt_at = NEVER
         self._repeated_priority = 0
 
@@ -89,19 +90,30 @@ class BackupRole:
         self._repeated_priority = 0
         if priority == 0:
             router.host.log(router, "Backup received priority 0 advertisement", detail=True)
-            router.deadline = now + self.skew_time
+            router.deadline = now + self._time_to_accept()
         elif priority >= router.priority:
             self._preempt_at = NEVER
             self.follow(priority, source, interval, now)
             self._repeated_priority, self._repeated_time = router.priority, self.master_down_time
         elif not router.settings.preempt or self._is_preemption_delayed(now):
             self.follow(priority, source, interval, now)
+        elif router.is_unfit:
+            self.follow(priority, source, interval, now)
+            self._outranks_master = True
         else:
             router.host.log(router, f"received lower priority ({priority}) advert from {source} - discarding")
 
+    def _time_to_accept(self) -> float:
+        """Return the time from priority 0 to the takeover. An unfit router lets all fit ones go first, and
+        unless it outranks the master, also waits for the end of an offer, which takes two steps."""
+        if not self.router.is_unfit:
+            return self.skew_time
+        step = max(self.router.offer_step, self._master_interval)
+        return (1 if self._outranks_master else 2.5) * step + self.skew_time / 2
+
     def follow(self, priority: int, source: Address, interval: float, now: float) -> None:
         """Accept the sender of an advert as the master, and wait for its next one."""
-        self.wants_master = self._was_late = False
+        self.wants_master = self._was_late = self._outranks_master = False
         if self.router.settings.version == 3:
             self._master_interval = interval
         self.master, self.master_priority = source, priority

@@ -67,7 +67,7 @@ class SyncGroup:
         if needs_script:  # the same order of notifications as in keepalived
             self.host.on_group_state(self)
         if self.state is RouterState.BACKUP and all(
-            router.settings.starts_as_owner for router in self._members
+            router.settings.starts_as_owner and not router.is_unfit for router in self._members
         ):
             for router in self._members:
                 router.deadline = now

@@ -20,6 +20,7 @@ class MasterRole:
         self.gratuitous_at = NEVER
         self.missed_at = NEVER
         self._gratuitous_repeat = 0
+        self._is_offering = False
 
     def begin(self, now: float) -> None:
         router = self.router
@@ -43,14 +44,24 @@ class MasterRole:
     def offer(self, now: float) -> None:
         """Let a backup take over, also one that does not preempt. Without one this router stays master."""
         router = self.router
-        members = router.group.members() if router.group is not None else (router,)
         self.resign()
-        router.deadline = now + 2 * max(member.settings.advert_interval for member in members)
+        router.deadline = now + 2 * router.offer_step
         self.missed_at = NEVER
+        self._is_offering = True
+
+    def on_due(self, now: float) -> None:
+        """Send the next advert. An unfit master takes turns with offers, together with its group."""
+        if self._is_offering or not self.router.is_unfit:
+            self.send_advert(now)
+            return
+        for member in self.router.with_group:
+            if member.state is RouterState.MASTER:
+                member.as_master.offer(now)
 
     def send_advert(self, now: float) -> None:
         router, settings = self.router, self.router.settings
         router.host.send_advert(router, router.priority)
+        self._is_offering = False
         router.deadline = now + settings.advert_interval
         self.missed_at = now + max(settings.down_timer_adverts, 2) * settings.advert_interval
 
@@ -70,6 +81,10 @@ class MasterRole:
 
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
         router, settings = self.router, self.router.settings
+        if priority and router.is_unfit and self._is_offering:
+            router.become_backup(now, Reason.HIGHER_PRIORITY, f"{source} has accepted the offer")
+            router.as_backup.follow(priority, source, interval, now)
+            return
         if settings.owner_ignores_adverts and settings.is_owner:
             return
         if priority == 0:
@@ -93,8 +108,7 @@ class MasterRole:
         )
         if not router.settings.lower_prio_no_advert:
             self.send_advert(now)
-        members = router.group.members() if router.group is not None else (router,)
-        for member in members:  # the other node may have taken over all addresses of the group
+        for member in router.with_group:  # the other node may have taken over all addresses of the group
             if member.state is RouterState.MASTER:
                 member.as_master.repeat_gratuitous_after_split(now)
         router.host.on_lower_priority(router)

@@ -45,7 +45,11 @@ class Host(Protocol):
 
 class VirtualRouter:
     """One instance. `priority` is the effective one. At `deadline` a master sends its next advert, and a
-    backup takes over."""
+    backup takes over.
+
+    `is_unfit`: the node cannot forward for the addresses. Such a router keeps its priority, but as master it
+    follows each advert with an offer (priority 0). A fit backup accepts at once, an unfit one later and only
+    if it would preempt. So the fit come first, each side keeps its order, and one router is always master."""
 
     def __init__(self, settings: RouterSettings, host: Host) -> None:
         self.settings = settings
@@ -55,6 +59,7 @@ class VirtualRouter:
         self.statistics = Statistics()
         self.source: Address | None = settings.source
         self.faults: dict[str, str] = {}
+        self.is_unfit = False
         self.group: SyncMember | None = None
         self.deadline = NEVER
         self.as_backup = BackupRole(self)
@@ -64,6 +69,16 @@ class VirtualRouter:
     def wake_at(self) -> float:
         return min(self.deadline, self.as_master.gratuitous_at)
 
+    @property
+    def with_group(self) -> tuple[VirtualRouter, ...]:
+        return (self,) if self.group is None else self.group.members()
+
+    @property
+    def offer_step(self) -> float:
+        """The time in which every fit backup accepts an offer: its skew time is shorter."""
+        intervals = (member.settings.advert_interval for member in self.with_group)
+        return max(*intervals, 1.0 if self.settings.version == 2 else 0.0)
+
     # ------------------------------------------------------------ start, faults, priority
 
     def start(self, now: float) -> None:
@@ -72,7 +87,7 @@ class VirtualRouter:
             self._change(RouterState.FAULT, now, Reason.START, ", ".join(self.faults.values()))
         elif self.group is not None and self.group.state in (RouterState.MASTER, RouterState.FAULT):
             self._change(self.group.state, now, Reason.GROUP, "")
-        elif self.settings.starts_as_owner and self.group is None:
+        elif self.settings.starts_as_owner and self.group is None and not self.is_unfit:
             self._change(RouterState.MASTER, now, Reason.START, "priority 255")
         else:
             self._change(RouterState.BACKUP, now, Reason.START, "")
@@ -120,6 +135,12 @@ class VirtualRouter:
             self.deadline += self.as_backup.master_down_time - before
         self.host.on_priority(self)
 
+    def set_unfit(self, is_unfit: bool, now: float) -> None:
+        """A master makes its first offer, or ends its last one, at once."""
+        if is_unfit != self.is_unfit and self.state is RouterState.MASTER:
+            self.deadline = now
+        self.is_unfit = is_unfit
+
     def configure(self, settings: RouterSettings, now: float) -> None:
         """Use new settings without a change of state. A master sends an advert at once."""
         down_time = self.as_backup.master_down_time
@@ -141,7 +162,7 @@ class VirtualRouter:
         if now < self.deadline:
             return
         if self.state is RouterState.MASTER:
-            self.as_master.send_advert(now)
+            self.as_master.on_due(now)
         elif self.state is RouterState.BACKUP:
             self.as_backup.on_master_down(now)
 

@@ -52,6 +52,7 @@ class Speaker:
         self.adverts = AdvertExchange(interfaces, notify, open_socket)
         self.links = LinkStates(interfaces, self.on_interface_event)
         self.yielding: Mapping[str, str] = {}
+        self.unfit: Collection[str] = ()
         self.starts_at = 0.0
         self._has_stale_values = False
         self._timer: asyncio.TimerHandle | None = None
@@ -79,7 +80,7 @@ class Speaker:
             self.starts_at = (
                 saved["starts_at"] if saved else now + max(delay, settings.boot_delay - since_boot)
             )
-        self.yielding, self.values = message.yielding, dict(message.values)
+        self.yielding, self.unfit, self.values = message.yielding, message.unfit, dict(message.values)
         kept = {new: self.ports[old] for new, old in former.items()}
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
@@ -227,6 +228,7 @@ class Speaker:
         effects = [(port, self.effect_on(port)) for port in ports]
         for port, effect in effects:  # all first, so that a group stays in FAULT from one cause to the next
             port.router.faults = self._faults(port, effect)
+            port.router.set_unfit(port.router.settings.name in self.unfit, now)
         for port, effect in effects:
             port.router.follow_faults(now)
             port.router.set_priority(LAST_PRIORITY if self._is_in_doubt(port) else effect.priority, now)
@@ -275,9 +277,9 @@ class Speaker:
 
     # ------------------------------------------------------------ hand-over and stop
 
-    def yield_mastership(self, reasons: Mapping[str, str]) -> None:
-        """Hand the addresses of these instances over to other nodes. All others take part."""
-        self.yielding = reasons
+    def yield_mastership(self, reasons: Mapping[str, str], unfit: Collection[str] = ()) -> None:
+        """Hand the addresses of these instances over to other nodes, those of `unfit` only to a fit one."""
+        self.yielding, self.unfit = reasons, unfit
         self.evaluate(self.ports.values())
 
     def export(self) -> dict[str, Any]:

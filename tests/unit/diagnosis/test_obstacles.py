@@ -1,16 +1,22 @@
 """Which addresses a node gives up, and that it takes them again."""
 
 import errno
+from ipaddress import ip_address
 
 import pytest
 from lab.dpvs_agent import DpvsAgent as Agent
+from strategies import loaded
 from until import until
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.dataplane.dpvs import DpvsDataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.diagnosis import component
+from keepalive_py.diagnosis.blockers import Conditions, may_serve_clients
+from keepalive_py.kernel.listeners import Listener
+from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.component import Node
+from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.testing import run_daemon
 
 A, B = "192.0.2.10", "192.0.2.11"
@@ -57,6 +63,7 @@ def kernel(monkeypatch):
         (service(f"{A} 80") + service(f"{B} 80", "TUN"), [A]),
         (service(f"{A} 81") + service(f"{A} 80", "DR"), []),
         (service(f"{A} 80", "NAT", "127.0.0.1"), []),
+        (service(f"{A} 80", "NAT", "127.0.0.1", "10.0.0.1") + service(f"{B} 80"), [B]),
         (service(f"{A} 80", "NAT", "127.0.0.1", "10.0.0.1"), []),
         (f"virtual_server_group g {{\n{A}-11 80\n}}\n" + service("group g"), [A, B]),
         (service(f"{A} 80") + service("fwmark 7", "DR").replace("1 80", "1 0"), []),
@@ -68,6 +75,36 @@ async def test_without_forwarding(kernel, config, given_up):
     async with run_daemon(config, sockets=False, dataplane=kernel) as lb:
         assert obstacles(lb) == given_up
         assert bool(lb.runtime.backend.unready_reasons()) == bool(given_up)
+
+
+@pytest.mark.parametrize(("dataplane", "given_up"), [("ipvs", []), ("nftables", [A])])
+def test_ipvs_delivers_udp_without_forwarding(dataplane, given_up):
+    config = loaded(service(f"{A} 514").replace("TCP", "UDP")).config
+    conditions = Conditions(forwarding_off=frozenset(Family))
+    problems, fitness = component._find_obstacles(config, NO_MARKS, conditions, dataplane)
+    assert list(map(str, fitness.obstacles)) == given_up
+    assert [each.severity.value for each in problems] == ["critical" if given_up else "warning"]
+
+
+@pytest.mark.parametrize(
+    ("protocol", "address", "port", "given_up"),
+    [
+        (Protocol.TCP, "0.0.0.0", 443, []),
+        (Protocol.UDP, "::", 53, []),
+        (Protocol.TCP, A, 22, [B]),
+        (Protocol.TCP, B, 50000, [A]),
+        (Protocol.TCP, "::", 22, [A, B]),
+        (Protocol.UDP, A, 50000, [A, B]),
+        (Protocol.TCP, "127.0.0.1", 443, [A, B]),
+    ],
+)
+def test_a_program_keeps_the_addresses_on_which_it_listens(protocol, address, port, given_up):
+    listener = Listener(protocol, Endpoint(ip_address(address), port), 0)
+    programs = frozenset(filter(may_serve_clients, [listener]))
+    conditions = Conditions(forwarding_off=frozenset(Family), programs=programs)
+    config = loaded(service(f"{A} 80") + service(f"{B} 80")).config
+    _, fitness = component._find_obstacles(config, NO_MARKS, conditions, "nftables")
+    assert list(map(str, fitness.obstacles)) == given_up
 
 
 async def test_an_explicit_memory_dataplane_asks_nothing_of_the_host(kernel):
