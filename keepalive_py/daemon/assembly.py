@@ -37,6 +37,7 @@ from keepalive_py.daemon.balancer.new_checks import run_new_checks
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.control_backend import ControlBackend, config_source
 from keepalive_py.daemon.dbus_component import DbusComponent
+from keepalive_py.daemon.keepalived_beside import KeepalivedBeside
 from keepalive_py.daemon.mibs.component import SnmpComponent
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
@@ -117,6 +118,7 @@ class Assembly:
         writer = balancer.writer
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         self._settings = KernelSettings(dataplane)
+        self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
         pools = PoolUpdates(reloader)
         requests = ConfigRequests(reloader, pools)
 
@@ -197,6 +199,7 @@ class Assembly:
             cluster_drains,
             bound,
             pools,
+            self._beside,
             cluster,  # after the overrides, which it changes
             IgnoredSettings(running, dataplane.service_options),
             basic.reload_time,
@@ -238,6 +241,7 @@ class Assembly:
     async def adopt(self) -> None:
         """Claim and read the table: the steps of a start that can fail. Raises KeepaliveError, OSError."""
         try:
+            await self._beside.before_start()
             await self._claim.start(self.balancer.running.config)
             await self.balancer.adopt()
         except BaseException:

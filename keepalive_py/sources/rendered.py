@@ -35,6 +35,9 @@ class TemplateError(Exception):
         summary = self.summary if span is not None or not self.file else f"{self.file}: {self.summary}"
         return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
 
+    def warning(self) -> Diagnostic:
+        return replace(self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK)
+
 
 def name_of(template: str) -> str:
     """Return the path of the rendered text: beside the template, for relative includes."""
@@ -55,6 +58,7 @@ class Rendered:
     error: Diagnostic | None = None
     places: list[SourceLine | None] = field(default_factory=list)
     inputs: TemplateInputs | None = None
+    warnings: list[Diagnostic] = field(default_factory=list)
     _files: FileSystem = field(default_factory=FileSystem)
     _lines: SourceLines = field(default_factory=lambda: SourceLines(FileSystem()))
 

@@ -46,7 +46,7 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     try:
         variables = {
             "registered": pools,
-            **values_of(values, schema_of(template)),
+            **values_of(values, schema_of(template), lambda each: result.warnings.append(each.warning())),
             "node": node,
         }
         result.text = workshop.run(variables)

@@ -6,6 +6,7 @@ import json
 import os
 import re
 from collections import Counter
+from collections.abc import Callable
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +23,7 @@ __all__ = ["schema_of", "text_of", "values_of"]
 SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
 # Texts by path that are used in place of the files. Those of other files are added when they are read.
 TEXTS: Final[ContextVar[dict[str, str] | None]] = ContextVar("texts", default=None)
+MAX_WARNINGS: Final = 20
 BUNDLED: Final = Path(__file__).parent / "templates"
 
 
@@ -37,19 +39,23 @@ def schema_of(template: str) -> dict[str, Any] | None:
     return schema
 
 
-def values_of(path: str | None, schema: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Read a JSON (*.json) or YAML file."""
+def values_of(
+    path: str | None,
+    schema: dict[str, Any] | None = None,
+    warn: Callable[[TemplateError], None] = lambda _: None,
+) -> dict[str, Any]:
+    """Read a JSON (*.json) or YAML file. `warn` gets the mistakes that do not prevent rendering."""
     if path is None:
         return {}
-    text = text_of(path)
+    text, warnings = text_of(path), list[WrongValue]()
     try:
         values = _parse(text, path, _Loader if schema is None else _TextLoader)
         if schema is None:
             return values
         others = {key: values.pop(key) for key in _other_keys(values, schema, text)}
-        return {**others, **checked(values, schema)}
+        return {**others, **checked(values, schema, warnings)}
     except WrongValue as error:
-        raise TemplateError(str(error), path, *_position(text, error.path)) from None
+        raise TemplateError(str(error), path, *_position(_nodes(text), error.path)) from None
     except TemplateError as error:
         if path.endswith(".toml"):
             raise TemplateError("values must be YAML or JSON, not TOML", path) from None
@@ -58,6 +64,10 @@ def values_of(path: str | None, schema: dict[str, Any] | None = None) -> dict[st
                 summary = f"{error.summary}; line {number} has the character {name}"
                 raise TemplateError(summary, path, error.line, error.column) from None
         raise
+    finally:
+        nodes = _nodes(text) if warnings else None
+        for warning in warnings[:MAX_WARNINGS]:
+            warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
 
 
 def _parse(text: str, path: str, loader: type[Any]) -> dict[str, Any]:
@@ -89,9 +99,9 @@ def _nodes(text: str) -> Any:
         return None
 
 
-def _position(text: str, path: KeyPath) -> tuple[int, int]:
+def _position(nodes: Any, path: KeyPath) -> tuple[int, int]:
     """Return line and column of a key, or of the nearest one around it."""
-    place = node = _nodes(text)
+    place = node = nodes
     for part in path:
         if isinstance(node, yaml.SequenceNode) and isinstance(part, int):
             place = node = node.value[part]

@@ -1,8 +1,11 @@
 """Check the values of a template against the schema in its comment `{# values schema: ... #}`.
 
-A schema is YAML in the shape of the values. `key?` may be left out, `ANY` stands for each key, a list has the
-schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or a literal word. Scalars
-arrive as the text that was written, so the schema decides their type, and not the rules of YAML.
+A schema is YAML in the shape of the values. `key?` may be left out, `key??` also empty or false. `ANY` stands
+for each key, a list has the schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or
+a literal word. Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
+
+The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
+another type, is only a warning.
 """
 
 from __future__ import annotations
@@ -55,6 +58,7 @@ def _parsed_by(parse: Callable[[str], object]) -> Callable[[str], str | None]:
     return check
 
 
+PLAIN_WORD: Final = r"\w[\w.,:/-]*"  # has no meaning for a shell or the preprocessor
 FRACTION: Final = r"(\.[0-9]+)?"
 INTERFACE: Final = r"\w[\w.-]{0,14}"
 # The description of each type, and what returns its value or None.
@@ -80,23 +84,23 @@ TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
 
 
 def keys_of(schema: dict[str, Any]) -> dict[str, Any]:
-    return {key.removesuffix("?"): inner for key, inner in schema.items()}
+    return {key.rstrip("?"): inner for key, inner in schema.items()}
 
 
-def checked(value: Any, schema: Any, path: KeyPath = ()) -> Any:
-    """Return the value with the types of the schema. Raises WrongValue."""
+def checked(value: Any, schema: Any, warnings: list[WrongValue], path: KeyPath = ()) -> Any:
+    """Return the value with the types of the schema, and add to `warnings`. Raises WrongValue."""
     if value is None or value == "":
         raise WrongValue(path, "is empty")
     if isinstance(schema, dict):
-        return _mapping(value, schema, path)
+        return _mapping(value, schema, warnings, path)
     if isinstance(schema, list) and schema:
         if not isinstance(value, list):
             raise WrongValue(path, "must be a list, such as [a, b]")
-        return [checked(entry, schema[0], (*path, index)) for index, entry in enumerate(value)]
-    return _scalar(value, [word.strip() for word in str(schema).split("|")], path)
+        return [checked(entry, schema[0], warnings, (*path, index)) for index, entry in enumerate(value)]
+    return _scalar(value, [word.strip() for word in str(schema).split("|")], warnings, path)
 
 
-def _mapping(value: Any, schema: dict[str, Any], path: KeyPath) -> dict[str, Any]:
+def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], path: KeyPath) -> dict[str, Any]:
     known = keys_of(schema)
     if not isinstance(value, dict):
         raise WrongValue(path, f"must have keys with values: {', '.join(known)}")
@@ -105,23 +109,24 @@ def _mapping(value: Any, schema: dict[str, Any], path: KeyPath) -> dict[str, Any
         _refuse_misleading(key, (*path, key))
         if inner is None and f"{key}?" in schema:
             continue  # `null` says that it is left out
+        if f"{key}??" in schema and (not inner or BOOLEANS.get(str(inner).lower()) is False):
+            continue
         if key in known or "ANY" in known:
-            result[key] = checked(inner, known.get(key, known.get("ANY")), (*path, key))
+            result[key] = checked(inner, known.get(key, known.get("ANY")), warnings, (*path, key))
         elif key.startswith(OWN_PREFIX):
             result[key] = inner
         else:
             close = nearest(key.lower(), known)
             hint = f"did you mean `{close}`?" if close else f"the keys are {', '.join(known)}"
-            raise WrongValue(
-                (*path, key), f"is not known: {'a space must follow the colon' if ':' in key else hint}"
-            )
+            hint = "a space must follow the colon" if ":" in key else hint
+            warnings.append(WrongValue((*path, key), f"is not known, and has no effect: {hint}"))
     for key in schema:
         if key in known and key != "ANY" and key not in result:
             raise WrongValue((*path, key), "is missing")
     return result
 
 
-def _scalar(value: Any, alternatives: list[str], path: KeyPath) -> Any:
+def _scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], path: KeyPath) -> Any:
     if isinstance(value, bool) and "boolean" in alternatives:
         return value
     if isinstance(value, str | int | float) and not isinstance(value, bool):
@@ -136,7 +141,11 @@ def _scalar(value: Any, alternatives: list[str], path: KeyPath) -> Any:
             raise WrongValue(path, str(error)) from None
     expected = " or ".join(TYPES[name][0] if name in TYPES else name for name in alternatives)
     found = "a list" if isinstance(value, list) else "keys" if isinstance(value, dict) else f"`{value}`"
-    raise WrongValue(path, f"must be {expected}, not {found}")
+    wrong = WrongValue(path, f"must be {expected}, not {found}")
+    if not re.fullmatch(PLAIN_WORD, str(value), re.ASCII):
+        raise wrong
+    warnings.append(wrong)
+    return value
 
 
 def _refuse_misleading(text: str, path: KeyPath) -> None:

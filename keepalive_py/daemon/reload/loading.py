@@ -147,9 +147,9 @@ def mapped(loaded: Loaded, source: Source) -> Loaded:
         return loaded
     watched = (*map(escaped, source.files), *loaded.watched)
     if source.error is not None:
-        return Loaded(None, (source.error,), source.files, watched)
+        return Loaded(None, (*source.warnings, source.error), source.files, watched)
     files = (*source.files, *(file for file in loaded.files if file != source.main))
-    diagnostics = source.mapped(loaded.diagnostics)
+    diagnostics = (*source.warnings, *source.mapped(loaded.diagnostics))
     return dataclasses.replace(loaded, diagnostics=diagnostics, files=files, watched=watched)
 
 

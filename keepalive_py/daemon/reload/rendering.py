@@ -14,6 +14,7 @@ import subprocess
 import sys
 from typing import Any, Final
 
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.sources.registered import Pools, TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, name_of
 from keepalive_py.system.subprocesses import run_blocking
@@ -100,18 +101,21 @@ def main() -> None:
 def _encode(result: Rendered) -> dict[str, Any]:
     """Many lines have the same place, so each is sent once."""
     places = {place: index for index, place in enumerate(dict.fromkeys(result.places))}
-    error = None
-    if result.error is not None:
-        span = result.error.subject
-        error = [result.error.summary, *([span.file, span.line, span.column] if span else [""])]
     lines = [places[place] for place in result.places]
     return {
         "text": result.text,
         "files": result.files,
-        "error": error,
+        "error": result.error and _encode_mistake(result.error),
+        "warnings": list(map(_encode_mistake, result.warnings)),
         "places": list(places),
         "lines": lines,
     }
+
+
+def _encode_mistake(mistake: Diagnostic) -> list[str | int]:
+    """Return the arguments of TemplateError."""
+    span = mistake.subject
+    return [mistake.summary, span.file, span.line, span.column] if span else [mistake.summary, ""]
 
 
 def _decode(template: str, reply: dict[str, Any]) -> Rendered:
@@ -124,4 +128,5 @@ def _decode(template: str, reply: dict[str, Any]) -> Rendered:
         error,
         [places[index] for index in reply["lines"]],
         TemplateInputs(*reply["inputs"]) if "inputs" in reply else None,
+        [TemplateError(*each).warning() for each in reply.get("warnings", ())],
     )

@@ -29,6 +29,7 @@ services:
   servers:
   - {address: 10.0.0.1, weight: 2}
 """
+NOTHING = ("", "false", "no", "null", "{}")
 PIECES = [*"a1/.-_ #!{}\"'\\$;%~@`*\n\t\xa0é“", "${_PWD}", "$_PWD", "~SEQ(a,2)", "include ", "$(echo x)"]
 TEXTS = st.lists(st.sampled_from(PIECES), max_size=4).map("".join)
 
@@ -43,17 +44,10 @@ def render(values, template="cluster.conf.j2", name="v.yaml"):
     ("old", "new", "line", "summary"),
     [
         ("path: /", "path: ", 6, "`services[0].check.path` is empty"),
-        ("weight: 2", "port:8080", 8, "a space must follow the colon"),
         ("weight: 2", "port:\xa08080", 8, "NO-BREAK SPACE"),
-        ("weight", "wieght", 8, "did you mean `weight`"),
-        ("check", "Check", 6, "did you mean `check`"),
         ("  port: 80\n", "", 3, "`services[0].port` is missing"),
-        ("port: 80", "port: 80\n  persistence: 1:20", 6, "must be a whole number, not `1:20`"),
-        ("port: 80", "port: 65536", 5, "must be a port"),
-        ("http", "HTTP", 6, "must be tcp or http"),
         ("path: /", "path: “/”", 6, "LEFT DOUBLE QUOTATION MARK"),
         ("  - {", "    {", 7, "must be a list"),
-        ("NAT", "NAT\nscheduler: rr", 2, "`scheduler` is not known"),
         ("  port", "\xa0\xa0port", 6, "line 5 has the character U+00A0"),
     ],
 )
@@ -61,6 +55,49 @@ def test_a_wrong_value_is_refused(old, new, line, summary):
     error = render(CLUSTER.replace(old, new)).error
     assert summary in error.summary
     assert (Path(error.subject.file).name, error.subject.line) == ("v.yaml", line)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "line", "summary"),
+    [
+        ("weight: 2", "port:8080", 8, "a space must follow the colon"),
+        ("weight", "wieght", 8, "did you mean `weight`"),
+        ("check", "Check", 6, "did you mean `check`"),
+        ("port: 80", "port: 80\n  persistence: 1:20", 6, "must be a whole number, not `1:20`"),
+        ("port: 80", "port: 65536", 5, "must be a port"),
+        ("http", "HTTP", 6, "must be tcp or http"),
+        ("NAT", "NAT\nscheduler: rr", 2, "`scheduler` is not known"),
+    ],
+)
+def test_a_doubtful_value_is_a_warning(old, new, line, summary):
+    (warning,) = render(CLUSTER.replace(old, new)).warnings
+    assert summary in warning.summary
+    assert (Path(warning.subject.file).name, warning.subject.line) == ("v.yaml", line)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        *(
+            ("port: 80", f"port: 80\n  {key}: {value}")
+            for key in ("persistence", "sorry")
+            for value in NOTHING
+        ),
+        ("weight: 2", "weight: 2, name: shop1"),
+        ("weight: 2", "weight: 2.0"),
+        ("path: /", "interval: 5s, owner: {team: web}"),
+        ("port: 80", "port: 80\n  protocol: Tcp"),
+        ("NAT", "NAT\nnodes:\ndatacenter: one"),
+    ],
+)
+def test_values_without_a_schema_give_the_same_text(old, new, tmp_path):
+    """The first releases had none."""
+    values, template = tmp_path / "v.yaml", BUNDLED_TEMPLATES / "cluster.conf.j2"
+    values.write_text(CLUSTER.replace(old, new))
+    (tmp_path / "plain.j2").write_text(template.read_text().replace("values schema:", ""))
+    result = rendering.render_limited(str(template), str(values), "lb1")
+    assert result.text == rendered(str(tmp_path / "plain.j2"), str(values), "lb1").text != ""
+    assert bool(result.warnings) == ("persistence" not in new and "sorry" not in new)
 
 
 def test_the_rules_of_yaml_change_no_value():
@@ -186,7 +223,7 @@ READ_BACK = {
 @example("0", "")
 @example("", "1")
 @given(st.sampled_from(["", "", *PIECES]), TEXTS)
-def test_every_other_value_is_read_back_or_refused(key, before, after):
+def test_every_other_value_is_read_back_or_reported(key, before, after):
     valid, read = READ_BACK[key]
     text, server = before + valid + after, {"address": "10.0.0.1", "weight": 99}
     blocks = {"sorry": {"address": "10.0.0.9"}, "check": {"kind": "http"}}
@@ -194,8 +231,8 @@ def test_every_other_value_is_read_back_or_refused(key, before, after):
     block, _, name = key.rpartition(".")
     {"": service, "server": server, **blocks}[block][name] = text
     result = render(json.dumps({"method": "NAT", "services": [service]}), name="v.json")
-    if result.error is not None:
-        assert (f".{name}`" in result.error.summary, text == valid) == (True, False)
+    if mistake := next(iter(result.warnings), result.error):
+        assert (f".{name}`" in mistake.summary, text == valid) == (True, False)
         return
     loaded = load("/lb.conf", Documents({"/lb.conf": result.text}), ReadOptions(), REGISTRY)
     if loaded.exit_status:  # such as a scheduler that does not exist

@@ -40,8 +40,10 @@ def run(args: argparse.Namespace) -> int:
     template, values = find_template(args.template), args.values and find_template(args.values)
     result = render_limited(template, values, args.node)
     if result.error is not None:
-        print_diagnostics([result.error], sys.stderr)
+        print_diagnostics([*result.warnings, result.error], sys.stderr)
         return 1
+    if not args.check:  # which reports them itself
+        print_diagnostics(result.warnings, sys.stderr)
     write_document(result.text)
     return check(Options(template=template, values=values, config_id=args.node)) if args.check else 0
 

@@ -1,0 +1,99 @@
+"""Leave VRRP to a `keepalived -P` that runs the same file, whichever of the two programs starts first.
+
+Both would remove the other's addresses. The first release had no VRRP, and its manual describes this pair.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.options import DEFAULT_CONFIG
+from keepalive_py.daemon.reload.loading import LoadedConfig, without_vrrp
+from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.table_managers import KEEPALIVED, VRRP_ONLY, Process, processes
+from keepalive_py.system import forked, log
+from keepalive_py.system.tasks import cancel_and_wait
+
+POLL_INTERVAL: Final = 1.0  # seconds
+FILE_OPTION: Final = re.compile(r"(?:^|\0)(?:--use-file[=\0]|-[a-zA-Z]*?f\0?)([^\0]+)")
+VRRP_SOCKET: Final = re.compile(
+    r"^ *\d+: \w+:0070 .* 0 +(\d+) \d+ \w+ \d+$", re.MULTILINE
+)  # in /proc/net/raw
+
+
+class KeepalivedBeside(Component):
+    """`is_on_host` False never looks."""
+
+    name: ClassVar[str] = "keepalived beside"
+
+    def __init__(self, reloader: Reloader, *, is_on_host: bool) -> None:
+        self._reloader = reloader
+        self._is_on_host = is_on_host
+        self._task: asyncio.Task[None] | None = None
+
+    async def before_start(self) -> None:
+        running = self._reloader.running
+        if self._can_clash(running.config) and (loaded := await self._without_vrrp()):
+            running.replace(loaded)
+            forked.dismiss()
+
+    async def configure(self, config: Config) -> None:
+        if self._can_clash(config) and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._watch(), name=self.name)
+
+    async def release(self, *, keep_table: bool) -> None:
+        await cancel_and_wait([self._task] if self._task else [])
+
+    def _can_clash(self, config: Config) -> bool:
+        return self._is_on_host and bool(config.vrrp_instances and config.virtual_servers)
+
+    async def _watch(self) -> None:
+        """Search the processes only when the sockets of VRRP have changed, which costs little to read."""
+        known: list[str] = []
+        while self._can_clash(self._reloader.running.config):
+            await asyncio.sleep(POLL_INTERVAL)
+            with contextlib.suppress(OSError):  # without descriptors, look again later
+                if (sockets := vrrp_sockets()) != known:
+                    async with self._reloader.lock:
+                        if loaded := await self._without_vrrp():
+                            await self._reloader.activate(loaded)
+                    known = sockets
+
+    async def _without_vrrp(self) -> LoadedConfig | None:
+        """Return the running configuration without VRRP, if keepalived runs that. Later ones lack it too."""
+        reloader = self._reloader
+        other = await asyncio.to_thread(find_keepalived, reloader.options.config_file)
+        if other is None:
+            return None
+        log.warning(f"keepalived (pid {other.main_pid}) runs VRRP of this file: continuing as with --check")
+        reloader.options = replace(reloader.options, run_vrrp=False)
+        return replace(reloader.running.loaded, config=without_vrrp(reloader.running.config))
+
+
+def vrrp_sockets() -> list[str]:
+    """Return the inodes of the raw sockets for protocol 112."""
+    inodes = []
+    for name in ("raw", "raw6"):
+        with contextlib.suppress(FileNotFoundError), open(f"/proc/net/{name}") as file:
+            inodes += VRRP_SOCKET.findall(file.read())
+    return inodes
+
+
+def find_keepalived(config_file: str) -> Process | None:
+    """Return a process of keepalived in this network namespace that runs only VRRP of this file. Blocks."""
+    for process in processes():
+        if process.name == KEEPALIVED and any(map(VRRP_ONLY.fullmatch, process.words)):
+            named = FILE_OPTION.search("\0".join(process.words))
+            with contextlib.suppress(OSError):  # the process has ended, or its file is not here
+                if os.path.samefile(named[1] if named else DEFAULT_CONFIG, config_file) and os.path.samefile(
+                    f"/proc/{process.pid}/net/netlink", "/proc/net/netlink"
+                ):
+                    return process
+    return None
