@@ -27,14 +27,15 @@ class Reporter:
 
     def log_event(self, kind: str, text: str, *, is_warning: bool = False, **fields: object) -> None:
         words = {name: str(value) for name, value in fields.items()}
-        (log.logger.warning if is_warning else log.logger.info)(text, kind=kind, **words)
+        address = {"address": words["vip"]} if "vip" in words else {}
+        (log.logger.warning if is_warning else log.logger.info)(text, kind=kind, **words, **address)
         self._event_counts[kind] += 1
         self._event_log.record(kind, text, **words)
         self.latest.append({"at": round(time.time(), 3), "kind": kind, "text": text})
 
-    def warn_once(self, text: str) -> None:
+    def warn_once(self, text: str, **fields: object) -> None:
         if self._problems.is_new(text):
-            log.warning(text)
+            log.warning(text, **fields)
 
     @contextlib.contextmanager
     def report_errors(self, action: str, reaction: str = "retrying") -> Iterator[None]:

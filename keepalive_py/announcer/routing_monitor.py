@@ -106,7 +106,9 @@ class RoutingMonitor:
             if session.name not in before or before[session.name].established != session.established:
                 text = f"BGP session {session.name} to {session.neighbour} is {session.state.lower()}"
                 kind = "session_up" if session.established else "session_down"
-                self._reporter.log_event(kind, text, is_warning=not session.established)
+                self._reporter.log_event(
+                    kind, text, is_warning=not session.established, peer=session.neighbour
+                )
         self._report_mismatches()
         if before != self.sessions:
             self._on_session_change()

@@ -106,7 +106,9 @@ class VipAddresses:
                 self._drift.report(text)
         self._drifted = frozenset(outcome.left)
         for address, name in outcome.foreign:
-            self._reporter.warn_once(f"VIP {address} on {name} is not managed by keepalive-py, ignoring it")
+            self._reporter.warn_once(
+                f"VIP {address} on {name} is not managed by keepalive-py, ignoring it", address=str(address)
+            )
         self.error = next(iter(outcome.refused), "")
         for text in outcome.refused:
             self.needs_update = True

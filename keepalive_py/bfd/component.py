@@ -76,7 +76,7 @@ class BfdChecks(Component):
 
     def _on_session_change(self, name: str, verdict: Verdict) -> None:
         if isinstance(verdict, Unknown):
-            log.warning(f"bfd_instance {name}: {verdict.detail}; servers unchanged, retrying")
+            log.warning(f"bfd_instance {name}: {verdict.detail}; servers unchanged, retrying", instance=name)
         for checker in self._checks.get(name, ()):
             self._on_verdict(checker, verdict)
         self.on_session(name, verdict)

@@ -45,7 +45,7 @@ class NodeDescription:
         self._pool = ("", "")  # digest of the configuration, and of its servers
 
     async def describe(self) -> Json:
-        configuration = self._configuration.status()
+        configuration = self._configuration.reload_state()
         total, down, time_slice = 0, [], TimeSlice()
         for service in list(self._services()):
             if not service.suspended:
@@ -58,14 +58,14 @@ class NodeDescription:
             await time_slice.checkpoint()
         return {
             "version": __version__,
-            "generation": configuration["generation"],
-            "digest": configuration["digest"],
-            "refused": configuration["refused"] is not None,
+            "generation": configuration.generation or None,
+            "digest": configuration.digest,
+            "refused": bool(configuration.refusal),
             "addresses": self._addresses_in(AddressState.SERVING),
             "standby": self._addresses_in(AddressState.STANDBY),
             ADDRESS_FIELD: self._replication_address(),
             "servers": total,
-            "pool": await self._pool_digest(configuration["digest"]),
+            "pool": await self._pool_digest(configuration.digest),
             "down_count": len(down),
             "down": sorted(down)[:MAX_DOWN],
             "drained": self.completed_drains(),

@@ -44,7 +44,7 @@ class FileSwitch:
 
     def generation(self) -> int:
         """Return the number of the running configuration; 0 if it is not saved."""
-        return int(self._configuration.status()["generation"] or 0)
+        return self._configuration.reload_state().generation
 
     def with_quorum(self) -> set[str]:
         return {vs_name(service.vs) for service in self._services() if service.quorum_up}
@@ -70,19 +70,19 @@ class FileSwitch:
         keeps the new text. Raises OSError."""
         if previous is not None:
             await asyncio.to_thread(replace_content, path, previous)
-            if await self._reload() and self._configuration.status()["pending_confirmation"]:
+            if await self._reload() and self._configuration.reload_state().needs_confirmation:
                 await self._reload(confirm=True)  # it removes only what the trial has added
         elif generation and generation != self.generation():
             await self._configuration.rollback(generation)
 
     async def _reload(self, *, confirm: bool = False) -> str:
         """Reload, and return why it was refused, or ""."""
-        status = await self._configuration.apply(confirm=confirm)
-        while status["reloading"]:
+        await self._configuration.apply(confirm=confirm)
+        state = self._configuration.reload_state()
+        while state.is_reloading:
             await asyncio.sleep(POLL_INTERVAL)
-            status = self._configuration.status()
-        refused = status["refused"]
-        return f"reload refused: {refused['why']}" if refused else ""
+            state = self._configuration.reload_state()
+        return state.refusal and f"reload refused: {state.refusal}"
 
     async def _find_lost_quorum(self, before: Set[str], settle_time: float) -> str:
         loop = asyncio.get_running_loop()

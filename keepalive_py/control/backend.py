@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.response_cache import ResponseCache
@@ -78,8 +78,21 @@ class ClusterVersions(Protocol):
         """Publish the file of this node, or an older version, and return the new version."""
 
 
+class ReloadState(NamedTuple):
+    """`generation` 0 is not saved. `refusal` is why the last reload is not in effect, or ""."""
+
+    generation: int = 0
+    digest: str = ""
+    is_reloading: bool = False
+    refusal: str = ""
+    needs_confirmation: bool = False
+
+
 class Configurations(Protocol):
-    """`status` returns at once. The other methods may wait for the disk or for a reload."""
+    """`reload_state` and `status` return at once. The other methods may wait for the disk or for a reload."""
+
+    def reload_state(self) -> ReloadState:
+        """Return what decisions need to know."""
 
     def status(self) -> Json:
         """Return the running configuration, and a reload that was refused or waits for confirmation."""

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from keepalive_py.dataplane.step_error_log import fields_of
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.plan.steps import (
     AddDestination,
@@ -24,6 +25,7 @@ from keepalive_py.plan.steps import (
     Step,
 )
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system import log
 
 MAX_LOGGED: Final = 10  # differences of one reading
 MAX_SHOWN: Final = 100  # differences in the status
@@ -77,14 +79,16 @@ class Drift:
             reason = REASONS[type(step)]
             self.counts[reason] += 1
             if number < MAX_LOGGED:
-                self.warn(f"  {reason}: {step}")
+                with log.about(**fields_of(step)):
+                    self.warn(f"  {reason}: {step}")
             text = f"{reason}: {step}" if repairing else f"{reason}: {step} (not repaired)"
             self.report(reason, text, str(service_of(step)))
 
     def report_foreign(self, keys: Sequence[ServiceKey]) -> None:
         """Log and count services that are removed because they are not in the configuration."""
         for key in keys:
-            self.warn(f"Removing IPVS service {key}: it is not in the configuration")
+            with log.about(**fields_of(DeleteService(key))):
+                self.warn(f"Removing IPVS service {key}: it is not in the configuration")
             self.count(FOREIGN, f"{FOREIGN}: {key} is removed")
 
     def count(self, reason: str, text: str) -> None:

@@ -188,11 +188,6 @@ class IpvsDataplane:
         async with self._lock:
             self._run_or_raise("set IPVS timeouts", Command.SET_CONFIG, wire.encode_timeouts(timeouts))
 
-    async def sync_daemons(self) -> list[tuple[LvsSyncDaemon, bool]]:
-        """Return the running sync daemons, and whether each is the master."""
-        async with self._lock:
-            return await self._running_daemons()
-
     async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
         """Keep a daemon that runs with these settings, and replace one with others. Raises KernelError."""
         async with self._lock:

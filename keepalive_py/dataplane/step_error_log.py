@@ -12,6 +12,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.dataplane.interface import StepError
+from keepalive_py.dataplane.step_errors import service_of
+from keepalive_py.health.messages.names import endpoint_name
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.plan.steps import (
     AddDestination,
@@ -26,6 +28,7 @@ from keepalive_py.plan.steps import (
     Step,
 )
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system import log
 
 MAX_LOGGED: Final = 20  # refusals of one batch
 
@@ -73,6 +76,21 @@ def describe_target(step: Step) -> str:
             return f"{service_name(key)} -> {endpoint}"
         case AddLocalAddress(key, address) | DeleteLocalAddress(key, address):
             return f"{service_name(key)} -> {address}"
+
+
+def fields_of(step: Step) -> dict[str, str]:
+    """Return the fields of a log line about the step, with the names that events have."""
+    key = service_of(step)
+    protocol = "none" if key.protocol is None else key.protocol.name.lower()
+    fields = {
+        "service": f"FWM {key.fwmark}" if key.endpoint is None else endpoint_name(key.endpoint, protocol)
+    }
+    match step:
+        case AddDestination(_, destination) | EditDestination(_, destination):
+            fields["server"] = endpoint_name(destination.endpoint, protocol)
+        case DeleteDestination(_, endpoint):
+            fields["server"] = endpoint_name(endpoint, protocol)
+    return fields
 
 
 def service_name(key: ServiceKey) -> str:
@@ -126,7 +144,8 @@ class StepErrorLog:
         self.logged |= refused
         for refusal in new[:MAX_LOGGED]:
             line = step_error_line(refusal)
-            self.warn(line)
+            with log.about(**fields_of(refusal.step)):
+                self.warn(line)
             self.on_error(errno.errorcode.get(refusal.errno, str(refusal.errno)), line)
         if len(new) > MAX_LOGGED:
             self.warn(f"and {len(new) - MAX_LOGGED} more IPVS commands were refused")

@@ -1,6 +1,7 @@
 """Log lines of the daemon: events with the texts of keepalived, and its own messages.
 
 A line about a `service`, `server`, `instance`, `address`, `interface` or `peer` carries it as a field.
+`about` gives fields to the lines that a callback writes.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ MAX_SUBJECTS: Final = 1000  # of each LogOnce
 internal_errors: Counter[str] = Counter()  # since the start, by part of the program
 
 logger: FilteringBoundLogger = structlog.get_logger()
+about = structlog.contextvars.bound_contextvars
 
 
 class LogOnce:

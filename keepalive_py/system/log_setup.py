@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from logging import DEBUG, INFO
 
 import structlog
+from structlog.contextvars import merge_contextvars
 from structlog.processors import EventRenamer, JSONRenderer
 from structlog.typing import EventDict, Processor
 
@@ -67,6 +68,7 @@ def processors_for(form: str) -> list[Processor]:
     if form == "text":
         return [rename, as_line(lambda _logger, _level, fields: fields["message"])]
     return [
+        merge_contextvars,
         rename,
         add_server_address,
         add_former_names,

@@ -306,7 +306,7 @@ async def _serve(serve: Serve, end: socket.socket) -> None:
     channel = Channel(messages.put_nowait, lambda: messages.put_nowait(None))
     await channel.open(end)
     structlog.configure(
-        processors=[_as_record],
+        processors=[structlog.contextvars.merge_contextvars, _as_record],
         wrapper_class=structlog.make_filtering_bound_logger(DEBUG),
         logger_factory=lambda *_: _ChannelLogger(channel),
     )

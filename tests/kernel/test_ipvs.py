@@ -317,14 +317,14 @@ async def test_sync_daemons_start_and_stop(plane: IpvsDataplane, interface: str)
     wanted = LvsSyncDaemon(interface, syncid=51)
     for master in (True, False):
         await plane.start_sync_daemon(wanted, master=master)
-    running = await plane.sync_daemons()
+    running = await plane._running_daemons()
     assert [(each.interface, each.syncid, master) for each, master in running] == [
         (interface, 51, True),
         (interface, 51, False),
     ]
     for master in (True, False):
         await plane.stop_sync_daemon(wanted, master=master)
-    assert await plane.sync_daemons() == []
+    assert await plane._running_daemons() == []
 
 
 async def test_settings_of_a_sync_daemon_reach_the_kernel(plane: IpvsDataplane, interface: str) -> None:
@@ -332,7 +332,7 @@ async def test_settings_of_a_sync_daemon_reach_the_kernel(plane: IpvsDataplane, 
         interface, syncid=7, maxlen=1400, port=8900, ttl=3, group=endpoint("224.0.0.90").address
     )
     await plane.start_sync_daemon(wanted, master=True)
-    running = await plane.sync_daemons()
+    running = await plane._running_daemons()
     await plane.stop_sync_daemon(wanted, master=True)
     assert running == [(wanted, True)]
 
@@ -342,7 +342,7 @@ async def test_a_sync_daemon_that_runs_is_kept_or_replaced(plane: IpvsDataplane,
     await plane.start_sync_daemon(first, master=True)
     await plane.start_sync_daemon(first, master=True)
     await plane.start_sync_daemon(second, master=True)
-    running = await plane.sync_daemons()
+    running = await plane._running_daemons()
     await plane.stop_sync_daemon(second, master=True)
     await plane.stop_sync_daemon(second, master=True)
     assert [(each.syncid, master) for each, master in running] == [(2, True)]

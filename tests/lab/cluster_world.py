@@ -17,6 +17,7 @@ from keepalive_py.cluster.decisions.lapses import Health
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.cluster.saved_pools import read_registered
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.control.backend import ReloadState
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
@@ -192,9 +193,8 @@ class Host:
             self._world.on_override(self, override.server, None)
         return deleted
 
-    def status(self) -> Json:
-        refused = {"why": "invalid"} if self._is_refused else None
-        return {"generation": None, "reloading": False, "refused": refused, "pending_confirmation": None}
+    def reload_state(self) -> ReloadState:
+        return ReloadState(refusal="invalid" if self._is_refused else "")
 
     async def apply(self, *, confirm: bool) -> Json:
         await asyncio.sleep(0.2)
@@ -202,7 +202,7 @@ class Host:
         self._is_refused = text.startswith(b"invalid") and text != self.running
         if not self._is_refused:
             self.running = text
-        return self.status()
+        return {}
 
     def update_pools(self) -> None:
         self.pool = {server["address"] for server in read_registered(self.state)["shop"]}

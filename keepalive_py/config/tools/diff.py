@@ -43,6 +43,22 @@ class Change:
         line = f"{self.kind.value} {': '.join(self.place)}"
         return f"{line}: {self.field} {self.old} -> {self.new}" if self.field else line
 
+    def subjects(self) -> dict[str, str]:
+        """Return the service, server or instance that changes, as the log names them."""
+        names = {}
+        for block in self.place:
+            match block.split():
+                case ["virtual_server", "fwmark", mark, *_]:
+                    names["service"] = f"FWM {mark}"
+                case ["virtual_server", address, port, protocol] if address != "group":
+                    names["service"] = f"[{address}]:{protocol.lower()}:{port}"
+                case ["real_server", address, port]:
+                    protocol = "".join(names.get("service", "").split(":")[-2:-1]) or "none"
+                    names["server"] = f"[{address}]:{protocol}:{port}"
+                case ["vrrp_instance" | "bfd_instance", name]:
+                    names["instance"] = name
+        return names
+
 
 ConfigPath = tuple[str, ...]
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
 
 from keepalive_py import dataclasses
 from keepalive_py.aliases import fields as aliases
@@ -84,6 +85,10 @@ class HttpApplication:
                 return error_response(error)
             except web.HTTPException as error:
                 return error_response(api_error(error))
+            except (web.RequestPayloadError, HttpProcessingError):
+                return error_response(
+                    bad_request("bad-body", "the body does not have the encoding that it names")
+                )
             except ConnectionError:  # the client has left and will not read this
                 return error_response(bad_request("gone", "the connection was closed"))
             except Exception as error:  # the boundary: a bug costs one response

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -18,6 +17,7 @@ TYPES: Final[Mapping[str, tuple[type, ...]]] = {
     "boolean": (bool,),
 }
 MAX_STRING_LENGTH: Final = 1024  # characters
+MAX_NUMBER: Final = 2**63 - 1
 BOOLEANS: Final = {"true": True, "1": True, "": True, "false": False, "0": False}
 
 
@@ -74,8 +74,8 @@ class Field:
             raise self.error(f"has {len(value)} characters, at most {MAX_STRING_LENGTH} are allowed")
 
     def check_number(self, value: float) -> None:
-        if not math.isfinite(value):
-            raise self.error("must be a finite number")
+        if not abs(value) <= MAX_NUMBER:  # nor is NaN
+            raise self.error(f"must be a finite number of at most {MAX_NUMBER:.1e}")
         if self.least is not None and value < self.least:
             raise self.error(f"is {value}, but must be at least {self.least:g}")
         if self.most is not None and value > self.most:

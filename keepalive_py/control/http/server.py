@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from keepalive_py.control.backend import Backend
-from keepalive_py.control.http.application import Api, HttpApplication
+from keepalive_py.control.http.application import Api, HttpApplication, error_response
 from keepalive_py.control.http.caller import Caller, peer_of
 from keepalive_py.control.http.connection_limits import Connection, ConnectionLimiter
 from keepalive_py.control.http.errors import ApiError, ErrorFunction
@@ -23,7 +24,10 @@ from keepalive_py.net import Endpoint, Family
 BACKLOG: Final = 512
 KEEPALIVE_TIMEOUT: Final = 15.0  # seconds between two requests of a connection
 MAX_LINE_LENGTH: Final = 8190  # bytes of the request line, and of one header field
+MAX_HEAD_BYTES: Final = 8192
 SHUTDOWN_TIMEOUT: Final = 0.2  # seconds for requests in progress
+
+Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
 
 class Server:
@@ -58,6 +62,7 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
     )
     await runner.setup()
     assert runner.server is not None
+    runner.server.request_handler = screened(runner.server.request_handler)
     limiter = application.limiter
     limiter.create_protocol = runner.server
     try:
@@ -72,6 +77,24 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
         raise
     address = channel.getsockname()
     return Server(runner, limiter, listener, address[1] if isinstance(address, tuple) else 0)
+
+
+def screened(handle: Handler) -> Handler:
+    """Refuse the heads that aiohttp would not: it limits only each field, and fails at some `Expect`."""
+
+    async def handle_screened(request: web.BaseRequest) -> web.StreamResponse:
+        size = len(request.raw_path) + sum(len(name) + len(value) + 4 for name, value in request.raw_headers)
+        if size > MAX_HEAD_BYTES:
+            error = ApiError(431, "too-large", f"a head may have at most {MAX_HEAD_BYTES} bytes")
+        elif request.headers.get("Expect", "").lower() not in ("", "100-continue"):
+            error = ApiError(417, "bad-expect", "`Expect` must be 100-continue")
+        else:
+            return await handle(request)
+        response = error_response(error)
+        response.force_close()
+        return response
+
+    return handle_screened
 
 
 async def serve_unix(channel: socket.socket, host: Backend, internal_error: ErrorFunction) -> Server:

@@ -154,17 +154,17 @@ class BoundAddresses(Component):
                 if after.get(address) != before.get(address):
                     name = after.get(address)
                     change = f"added to {name}" if name else f"removed from {before.get(address)}"
-                    moves.append(f"VIP {address} {change}")
+                    moves[address] = f"VIP {address} {change}"
             return outcome.refused, set(after)
 
-        moves: list[str] = []
+        moves: dict[Address, str] = {}
         try:
             refusals, self._placed = await placement.kernel.run(place)
         except (KeepaliveError, OSError) as error:
             refusals = [str(error)]
             asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._changed.set)
-        for text in moves:
-            log.info(text)
+        for address, text in moves.items():
+            log.info(text, address=str(address))
         if moves:
             self._node.on_change()
         what, remedy = (

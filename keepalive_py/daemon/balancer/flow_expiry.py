@@ -159,7 +159,10 @@ class FlowExpiry(Component):
                     if await writer.dataplane.apply(steps):
                         writer.schedule_read()
                 except (KeepaliveError, OSError) as error:
-                    log.warning(f"Cannot end the connections of {destination.endpoint}: {error}")
+                    log.warning(
+                        f"Cannot end the connections of {destination.endpoint}: {error}",
+                        server=str(destination.endpoint),
+                    )
                 return
 
     def _wanted(self) -> set[str]:

@@ -55,7 +55,7 @@ class HaSuspend(Component):
         balancer = self._balancer
         for address in sorted(present ^ balancer.present, key=str):
             if self._decides(address):
-                log.info(event_messages.address_line(address, added=address in present))
+                log.info(event_messages.address_line(address, added=address in present), address=str(address))
         balancer.present = present
         before = [service.suspended for service in balancer.services]
         log_events(suspension.addresses_changed(balancer.services, present, balancer.engine.clock()))

@@ -178,12 +178,13 @@ class SnmpComponent(Component):
 
     async def _set_priority(self, row: Instance, priority: int) -> None:
         self._vrrp.adjust(row.router.name, priority=priority)
-        log.info(f"({row.router.name}) base priority set to {priority} by SNMP")
+        log.info(f"({row.router.name}) base priority set to {priority} by SNMP", instance=row.router.name)
         self._expire(but=CHECK)
 
     async def _set_preempt(self, row: Instance, value: int) -> None:
         self._vrrp.adjust(row.router.name, preempt=value == 1)
-        log.info(f"({row.router.name}) preemption {'enabled' if value == 1 else 'disabled'} by SNMP")
+        change = "enabled" if value == 1 else "disabled"
+        log.info(f"({row.router.name}) preemption {change} by SNMP", instance=row.router.name)
         self._expire(but=CHECK)
 
     # ------------------------------------------------------------ traps

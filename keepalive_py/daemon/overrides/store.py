@@ -71,7 +71,7 @@ class OverrideStore(Component):
         for override in self._state.load(FILE, parse_overrides) or ():
             if override.is_active(now):
                 self.overrides.put(override)
-                log.info(f"Override restored: {_describe(override)}")
+                log.info(f"Override restored: {_describe(override)}", server=override.server)
         self._schedule_expiry()
 
     def status(self) -> Mapping[str, Any]:
@@ -99,7 +99,7 @@ class OverrideStore(Component):
             self.emptied.add(name)
             text = f"VS {name}: every server that is up is drained or disabled"
             self._report("pool_emptied_by_override", text, service=name)
-            log.warning(text)
+            log.warning(text, service=name)
         elif not is_empty and name in self.emptied:
             self.emptied.discard(name)
             self._report("pool_refilled", f"VS {name} has a usable server again", service=name)
@@ -133,7 +133,7 @@ class OverrideStore(Component):
         return await self._save()
 
     def _report(self, kind: str, text: str, **fields: object) -> None:
-        log.logger.info(text, kind=kind)
+        log.info(text, kind=kind, **fields)
         self._event_log.record(kind, text, reason="operator", **fields)
 
     # ------------------------------------------------------------ expiry

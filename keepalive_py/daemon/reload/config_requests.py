@@ -8,6 +8,7 @@ from typing import Any, Final
 from keepalive_py.config.redact import redact
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
+from keepalive_py.control.backend import ReloadState
 from keepalive_py.daemon.reload.pool_update import PoolUpdates
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
@@ -30,6 +31,17 @@ class ConfigRequests:
     def __init__(self, reloader: Reloader, pools: PoolUpdates) -> None:
         self._reloader = reloader
         self._pools = pools
+
+    def reload_state(self) -> ReloadState:
+        reloader = self._reloader
+        generation, rejected = reloader.history.current, reloader.rejected
+        return ReloadState(
+            generation.number if generation else 0,
+            reloader.running.loaded.capture.digest,
+            reloader.is_reloading,
+            rejected.why if rejected else "",
+            rejected is not None and rejected.pending is not None,
+        )
 
     def status(self) -> Json:
         reloader = self._reloader

@@ -314,8 +314,8 @@ def _log_changes(changes: Sequence[Change]) -> tuple[str, ...]:
     lines = tuple(map(str, changes))
     if lines:
         log.info(f"Reload: {len(lines)} change(s)")
-    for line in lines[:MAX_LOGGED]:
-        log.info(f"  {line}")
+    for change in changes[:MAX_LOGGED]:
+        log.info(f"  {change}", **change.subjects())
     if len(lines) > MAX_LOGGED:
         log.info(f"  and {len(lines) - MAX_LOGGED} more")
     return lines

@@ -181,11 +181,13 @@ class LocalAddressTask:
         for address in outcome.moved:
             name = self.configured.get(address)
             if name is None:
-                log.info(f"Local address {address} removed")
+                log.info(f"Local address {address} removed", address=str(address))
             elif address in repaired:
-                log.warning(f"Local address {address} was removed from {name}, added again")
+                log.warning(
+                    f"Local address {address} was removed from {name}, added again", address=str(address)
+                )
             else:
-                log.info(f"Local address {address} added to {name}")
+                log.info(f"Local address {address} added to {name}", address=str(address))
         for address, name in outcome.foreign:
             self.owner.warn_once(
                 f"Local address {address} on {name} was not added by keepalive-py: used, never removed"

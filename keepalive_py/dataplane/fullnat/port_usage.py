@@ -117,11 +117,12 @@ class PortUsageMonitor:
                 self.crowded.add(usage.address)
                 log.warning(
                     f"Local address {usage.address} has {usage.ports_used_ratio:.0%} of its ports to"
-                    f" {usage.busiest} in use: add addresses to its local_address_group"
+                    f" {usage.busiest} in use: add addresses to its local_address_group",
+                    address=str(usage.address),
                 )
         for address in self.crowded - {usage.address for usage in addresses}:
             self.crowded.discard(address)
-            log.info(f"Local address {address} has free ports again")
+            log.info(f"Local address {address} has free ports again", address=str(address))
 
     def status(self) -> dict[str, Any]:
         return {

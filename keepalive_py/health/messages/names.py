@@ -11,14 +11,16 @@ def vs_name(vs: VirtualServer) -> str:
     if vs.group is not None:
         return f"[{vs.group}]:{vs.group_index}"
     if vs.endpoint is not None:
-        return _name(vs.endpoint, vs.protocol.name.lower())
+        return endpoint_name(vs.endpoint, vs.protocol.name.lower())
     return f"FWM {vs.fwmark}"
 
 
 def rs_name(vs: VirtualServer, endpoint: Endpoint) -> str:
     """Return `[ADDRESS]:tcp:PORT` of a server of `vs`; with a firewall mark the protocol is `none`."""
-    return _name(endpoint, "none" if vs.only_marks or vs.fwmark is not None else vs.protocol.name.lower())
+    return endpoint_name(
+        endpoint, "none" if vs.only_marks or vs.fwmark is not None else vs.protocol.name.lower()
+    )
 
 
-def _name(endpoint: Endpoint, protocol: str) -> str:
+def endpoint_name(endpoint: Endpoint, protocol: str) -> str:
     return f"[{endpoint.address}]:{protocol}:{endpoint.port}"

@@ -118,13 +118,17 @@ class Peer:
                 if isinstance(error, ssl.SSLError) and not self.is_connected and self.error != logged:
                     logged = self.error
                     log.warning(
-                        f"Session replication: no TLS with {self.address}: {logged}; check the certificates"
+                        f"Session replication: no TLS with {self.address}: {logged}; check the certificates",
+                        peer=self.address,
                     )
             self.was_tried = True
             if self.is_connected:
                 self.is_connected, self.delay = False, None
                 delay, logged = 0.0, ""
-                log.warning(f"Session replication: lost {self.address} ({self.error}); connecting again")
+                log.warning(
+                    f"Session replication: lost {self.address} ({self.error}); connecting again",
+                    peer=self.address,
+                )
                 self._on_change()
             delay = min(delay + 0.25, MAX_RETRY_DELAY)
             await asyncio.sleep(delay)
@@ -174,5 +178,5 @@ class Peer:
         self.delay = delay
         if not self.is_connected:
             self.is_connected, self.error = True, ""
-            log.info(f"Session replication: connected to {self.address}")
+            log.info(f"Session replication: connected to {self.address}", peer=self.address)
             self._on_change()

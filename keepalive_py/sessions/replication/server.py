@@ -74,7 +74,9 @@ class ReplicationServer:
         except OSError:  # also TimeoutError
             pass  # our own connection to this member notices it, too
         except (ValueError, KeyError, struct.error) as error:
-            log.warning(f"Session replication: malformed message from {member} ({error}), disconnected")
+            log.warning(
+                f"Session replication: malformed message from {member} ({error}), disconnected", peer=member
+            )
         finally:
             self._writers.discard(writer)
             writer.transport.abort()
@@ -83,11 +85,14 @@ class ReplicationServer:
     def _check_hello(self, member: str, version: int, pools: bytes) -> bool:
         """Log how a member differs from this node, and return whether it has the same protocol."""
         if version != VERSION:
-            log.warning(f"Session replication: {member} has another version of the protocol ({version})")
+            log.warning(
+                f"Session replication: {member} has another version of the protocol ({version})", peer=member
+            )
         elif pools != self._settings.pools:
             log.warning(
                 f"{member} has other real servers, or another order of them, for services with "
-                "`lb_algo mh`: their connections move when a node leaves"
+                "`lb_algo mh`: their connections move when a node leaves",
+                peer=member,
             )
         return version == VERSION
 

@@ -65,7 +65,11 @@ class AddressWriter:
             entries.append(entry)
             if place not in held and place not in self.stuck:
                 name = table.names.get(entry.ifindex)
-                log.info(f"Removing {entry.address}/{entry.length} on {name}: no master has it")
+                log.info(
+                    f"Removing {entry.address}/{entry.length} on {name}: no master has it",
+                    address=str(entry.address),
+                    interface=name,
+                )
         if not entries:
             self.stuck = set()
             return False
@@ -73,7 +77,8 @@ class AddressWriter:
         errors = await self._kernel.remove_addresses(entries[::-1])
         stuck = {place for place, number in errors.items() if number not in ABSENT}
         for place in stuck - self.stuck:
-            log.warning(f"Cannot remove {ip_address(place[1])}: {os.strerror(errors[place])}; retrying")
+            address = str(ip_address(place[1]))
+            log.warning(f"Cannot remove {address}: {os.strerror(errors[place])}; retrying", address=address)
         self.stuck = stuck
         await self._kernel.refresh()
         self.take_missing()
@@ -89,7 +94,9 @@ class AddressWriter:
                 self.held[place] = goal.options
                 self._announced.pop(place, None)
             elif number != self.refused.get(place):
-                log.warning(f"Cannot add {goal}: {os.strerror(number)}; retrying")
+                log.warning(
+                    f"Cannot add {goal}: {os.strerror(number)}; retrying", address=str(goal.value.address)
+                )
         self.refused = {
             place: number for place, number in self.refused.items() if place not in wanted
         } | errors

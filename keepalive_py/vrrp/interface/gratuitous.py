@@ -104,7 +104,9 @@ class _Lane:
             await self._send_all(link.hardware_address, _forwards_ipv6(self.interface))
         except OSError as error:
             self.queue.clear()
-            log.warn_ratelimited(f"Cannot send gratuitous ARP on {self.interface}: {error.strerror}")
+            log.warn_ratelimited(
+                f"Cannot send gratuitous ARP on {self.interface}: {error.strerror}", interface=self.interface
+            )
 
     async def _send_all(self, hardware_address: bytes, is_router: bool) -> None:
         channel = self.sender.channel

@@ -134,7 +134,9 @@ class Writer:
         await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
         errors = await self.kernel.change_links(changes)
         for name, number in errors.items() - self._link_errors.items():
-            log.warning(f"Cannot set up the interface {name}: {os.strerror(number)}; retrying")
+            log.warning(
+                f"Cannot set up the interface {name}: {os.strerror(number)}; retrying", interface=name
+            )
         self._link_errors = errors
         await self.kernel.refresh()
         self.addresses.take_missing()
@@ -150,7 +152,10 @@ class Writer:
             return self.layout
         layout = Layout(plan, indexes, link_locals)
         for name in layout.missing - self.layout.missing:
-            log.warning(f"There is no interface {name}: its addresses and routes are set when it appears")
+            log.warning(
+                f"There is no interface {name}: its addresses and routes are set when it appears",
+                interface=name,
+            )
         self.routes.sweep(layout.claims.routes - self.claims.routes)
         self.layout, self._laid_out_for = layout, inputs
         present = layout.claims.addresses & table.places.keys()
@@ -199,5 +204,6 @@ class Writer:
             names = dict(self.settings.track_groups).get(value.track_group, ())
         for name in names:
             if name in self.masters:
-                log.info(f"Netlink reflector reports {what} removed{interface and f' from {interface}'}")
+                where = interface and f" from {interface}"
+                log.info(f"Netlink reflector reports {what} removed{where}", instance=name)
                 self._on_event(InstanceStateLost(name, what))

@@ -98,14 +98,6 @@ class VirtualRouter:
         self.deadline = now
         self.as_master.repeat_gratuitous_later(now)
 
-    def set_fault(self, key: str, detail: str | None, now: float) -> None:
-        """Begin a fault, or end it (None). The last one that ends makes the router a backup again."""
-        if detail is None:
-            self.faults.pop(key, None)
-        else:
-            self.faults[key] = detail
-        self.follow_faults(now)
-
     def follow_faults(self, now: float) -> None:
         """Enter or leave FAULT, as `faults` says."""
         if self.state is RouterState.INIT:

@@ -54,7 +54,8 @@ class RouterHost:
         if self.logs_details:
             for each in (*instance.virtual_addresses, *instance.excluded_addresses):
                 kind = "gratuitous ARP" if each.address.version == 4 else "unsolicited Neighbour Advert"
-                self.log(None, f"Sending {kind} on {each.interface or instance.interface} for {each.address}")
+                text = f"Sending {kind} on {each.interface or instance.interface} for {each.address}"
+                log.info(text, instance=router.settings.name, address=str(each.address))
 
     def on_state(self, router: VirtualRouter, reason: Reason, detail: str) -> None:
         port = self._ports[router.settings.name]
@@ -88,7 +89,5 @@ class RouterHost:
 
     def log(self, router: VirtualRouter | None, text: str, *, detail: bool = False) -> None:
         line = text if router is None else f"({router.settings.name}) {text}"
-        if detail:
-            log.logger.debug(line)
-        else:
-            log.info(line)
+        fields = {} if router is None else {"instance": router.settings.name}
+        (log.logger.debug if detail else log.logger.info)(line, **fields)

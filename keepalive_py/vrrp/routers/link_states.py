@@ -24,7 +24,7 @@ class LinkStates:
         is_down = link is None or not link.is_up
         if is_down != (interface in self._down):
             self._down ^= {interface}
-            log.info(f"Netlink reports {interface} {'down' if is_down else 'up'}")
+            log.info(f"Netlink reports {interface} {'down' if is_down else 'up'}", interface=interface)
 
     def configure(self, delays: Iterable[tuple[str, float, float]]) -> None:
         self._delays = {interface: (down, up) for interface, down, up in delays}

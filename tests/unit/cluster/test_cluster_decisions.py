@@ -155,3 +155,8 @@ def test_a_member_is_not_used_by_a_weaker_way_or_the_name_of_this_host():
     assert usable_endpoints(Cluster(endpoints=("https://10.0.0.1:2379",)), urls) == urls[:1]
     assert usable_endpoints(Cluster(endpoints=("http://10.0.0.1:2379",)), urls) == urls[:2]
     assert urls[1] not in usable_endpoints(Cluster(endpoints=("http://127.0.0.1:2379",), user="a"), urls)
+
+
+def test_a_time_from_the_future_does_not_win_over_later_commands():
+    decision = decide(None, Stored("other", None, True, 9 * NOW), 0, NOW)
+    assert decision.order.rank < Order(NOW + 1, 0, "later").rank

@@ -110,3 +110,27 @@ async def test_a_full_gate_closes_no_connection_in_use(rig: Rig) -> None:
             break
         await asyncio.sleep(0.01)
     assert (await rig.ask("GET", "/v1/status")).status == 200
+
+
+@pytest.mark.parametrize(
+    ("line", "fields", "body", "status"),
+    [
+        ("GET /v1/status", "".join(f"X-{n}: {'a' * 1000}\r\n" for n in range(9)), "", 431),
+        (f"GET /v1/status?{'a' * 5000}", f"X: {'a' * 5000}\r\n", "", 431),
+        ("GET /v1/status", "Expect: \xff\r\n", "", 417),
+        ("OPTIONS *", "Expect: \xff\r\n", "", 417),
+        ("GET /v1/events?follow=false&limit=" + "9" * 400, "", "", 400),
+        ("GET /v1/events?follow=false&limit=-" + "9" * 5000, "", "", 400),
+        ("POST /v1/overrides", "Content-Length: 413\r\n", '{"seconds": ' + "9" * 400 + "}", 400),
+        ("POST /v1/overrides", "Content-Length: 16\r\n", '{"seconds": NaN}', 400),
+        *(
+            ("POST /v1/overrides", f"Content-Encoding: {name}\r\nContent-Length: 8\r\n", "abcdefgh", 400)
+            for name in ("gzip", "deflate", "br", "zstd")
+        ),
+        ("POST /v1/overrides", "Transfer-Encoding: chunked\r\n", "2\r\n{}\r\nzz\r\n", 400),
+    ],
+    ids=lambda value: str(value)[:24],
+)
+async def test_a_bad_request_is_no_internal_error(rig, line, fields, body, status):
+    text = f"{line} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{fields}\r\n{body}"
+    assert ((await rig.send(text.encode("latin-1"))).status, rig.mistakes) == (status, [])

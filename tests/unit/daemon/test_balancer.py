@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import gc
+import json
 import os
 import sys
 from dataclasses import replace
@@ -13,8 +14,10 @@ from pathlib import Path
 from daemon_rig import REFUSED, Start, config_of, virtual_server
 
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
+from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane import MemoryDataplane
 from keepalive_py.dataplane.writer import FIRST_RETRY_DELAY
+from keepalive_py.health.override import Action, Override
 from keepalive_py.net import Endpoint, Family, Protocol, parse_address
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.plan.steps import (
@@ -25,6 +28,7 @@ from keepalive_py.plan.steps import (
     EditDestination,
 )
 from keepalive_py.plan.table import Destination, Service, ServiceKey
+from keepalive_py.system import log_setup
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 SERVICE = "TCP 10.0.0.1:80"
@@ -453,3 +457,41 @@ async def test_ha_suspend_freezes_servers_while_the_address_is_elsewhere(start: 
     assert await rig.table() == {SERVICE: {f"{B}:80": 1}}
     rig.components.get(HaSuspend).on_addresses(frozenset())
     assert all(each.suspended for each in rig.balancer.probes.subscriptions.values())
+
+
+async def test_an_old_refusal_does_not_undo_a_reload(start, tmp_path):
+    kernel = MemoryDataplane()
+    kernel.refuse_next(errno.ENOENT, "add service TCP 10.0.0.1", times=99)
+    rig = await start(virtual_server(A), kernel)
+    reloader = rig.runtime.reloader
+    reloader.options = replace(reloader.options, rollback=True)
+    rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(A) + virtual_server(B, address="10.0.0.2"))
+    await reloader.reload()
+    assert (reloader.rejected, list(await rig.table())) == (None, ["TCP 10.0.0.2:80"])
+
+
+async def test_an_upgrade_keeps_the_table(start):
+    rig = await start(virtual_server(A))
+    rig.runtime.upgrades.is_accepted = True
+    await rig.stop(keep_table=False)
+    assert await rig.table() == {"TCP 10.0.0.1:80": {f"{A}:80": 1}}
+
+
+async def test_all_lines_about_a_server_carry_it_as_a_field(start, tmp_path, capfd):
+    rig = await start(virtual_server(A, B))
+    log_setup.configure(Options(foreground=True, log_console=True, log_syslog=False, log_format="json"), "")
+    await rig.fails(A)
+    await rig.passes(A)
+    await rig.balancer.overrides.put(Override(action=Action.DRAIN, server=A))
+    await rig.dataplane.apply([DeleteDestination(key("10.0.0.1"), Endpoint(parse_address(A), 80))])
+    rig.dataplane.refuse_next(errno.ENOMEM, A)
+    await rig.reads_again()
+    rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(B))
+    await rig.runtime.reloader.reload()
+    log_setup.OUTPUTS.close()
+
+    lines = [json.loads(line) for line in capfd.readouterr().err.splitlines()]
+    about = [line for line in lines if A in line["message"]]
+    assert len(about) >= 8
+    assert [line for line in lines if line.get("server_address") == A] == about
+    assert {line.get("service", "[10.0.0.1]:tcp:80") for line in about} == {"[10.0.0.1]:tcp:80"}

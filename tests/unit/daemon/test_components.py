@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
+from unittest.mock import MagicMock
 
 import pytest
 from daemon_rig import REFUSED, Start, virtual_server
 
+from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.components import Components
 from keepalive_py.health.events import Event, ServerDown
+from keepalive_py.sessions.replication.component import SessionReplicator
 
 A, B = "192.0.2.1", "192.0.2.2"
 
@@ -100,3 +103,13 @@ async def test_the_components_get_events_after_the_table_has_changed(
     rig.components.add(Listener())
     await rig.verdict(REFUSED, A)
     assert set(tables) == {1}
+
+
+async def test_the_objection_to_a_stop_does_not_depend_on_the_status(start, monkeypatch):
+    rig = await start(virtual_server(A))
+    replicator = rig.components.get(SessionReplicator)
+    monkeypatch.setattr(rig.components.get(ClusterComponent), "membership", MagicMock(etcd_error=""))
+    monkeypatch.setattr(replicator, "_settings", object())  # which `status` cannot describe
+    assert rig.components.status()[replicator.name] == {}
+    assert rig.runtime.backend._stop_obstacle() == "no other node has copies of all its connections"
+    monkeypatch.undo()

@@ -39,7 +39,10 @@ def test_the_pid_and_a_newline_are_written_with_mode_0644_whatever_the_umask(tmp
 def test_a_stale_file_is_taken_over(tmp_path: Path) -> None:
     path = tmp_path / "x.pid"
     path.write_text("1\n")
-    PidFile(str(path)).remove()
+    pid_file = PidFile(str(path))
+    pid_file.write(42)
+    assert path.read_text() == "42\n"
+    pid_file.remove()
 
 
 def test_a_reader_finds_the_pid_while_it_is_written_again(

@@ -72,6 +72,13 @@ class Clock:
         self.now = until
 
 
+def set_fault(router, key, detail, now):
+    """Begin a fault, or end it (None)."""
+    router.faults.pop(key, None)
+    router.faults.update({key: detail} if detail else {})
+    router.follow_faults(now)
+
+
 def build(**changes: Any) -> tuple[VirtualRouter, Recorder, Clock]:
     settings = RouterSettings(
         name="V", family=Family.INET, virtual_router_id=51, interface="eth0", group=OTHER, source=OWN
@@ -158,13 +165,13 @@ def test_a_fault_gives_up_mastership_and_all_faults_must_end() -> None:
     router, host, clock = build()
     clock.run(4)
     host.take()
-    router.set_fault("eth0", "interface eth0 down", 4.0)
+    set_fault(router, "eth0", "interface eth0 down", 4.0)
     assert host.take() == [("advert", 0), "remove", ("V", "FAULT", "FAULT")]
-    router.set_fault("chk", "script chk failed", 4.0)
-    router.set_fault("eth0", None, 5.0)
+    set_fault(router, "chk", "script chk failed", 4.0)
+    set_fault(router, "eth0", None, 5.0)
     assert router.state is FAULT
     assert router.wake_at == float("inf")
-    router.set_fault("chk", None, 6.0)
+    set_fault(router, "chk", None, 6.0)
     assert router.wake_at == pytest.approx(9.609, abs=0.001)
 
 
@@ -234,7 +241,7 @@ def test_a_removed_member_does_not_follow_its_group() -> None:
     removed.stop()
     clock.run(4.0)
     assert (removed.state, other.state) == (RouterState.INIT, MASTER)
-    other.set_fault("x", "interface x down", 4.0)
+    set_fault(other, "x", "interface x down", 4.0)
     assert removed.state is RouterState.INIT
 
 
@@ -242,13 +249,13 @@ def test_a_fault_of_one_member_is_a_fault_of_all() -> None:
     group, host, clock = group_of(100, 100, 100)
     clock.run(4.0)
     host.take()
-    group.members()[1].set_fault("x", "interface x down", 4.0)
+    set_fault(group.members()[1], "x", "interface x down", 4.0)
     assert states(group) == {FAULT}
     assert host.take().count(("advert", 0)) == 3
-    group.members()[0].set_fault("y", "script y failed", 4.0)
-    group.members()[1].set_fault("x", None, 5.0)
+    set_fault(group.members()[0], "y", "script y failed", 4.0)
+    set_fault(group.members()[1], "x", None, 5.0)
     assert states(group) == {FAULT}
-    group.members()[0].set_fault("y", None, 5.0)
+    set_fault(group.members()[0], "y", None, 5.0)
     assert states(group) == {BACKUP}
 
 
@@ -275,8 +282,8 @@ EVENTS = {
     "equal, our address": lambda router: router.on_advert(100, OWN, 1.0, 0.5),
     "equal, higher address": lambda router: router.on_advert(100, OTHER, 1.0, 0.5),
     "higher": lambda router: router.on_advert(101, LOWER, 1.0, 0.5),
-    "fault": lambda router: router.set_fault("y", "y failed", 0.5),
-    "end of fault": lambda router: router.set_fault("x", None, 0.5),
+    "fault": lambda router: set_fault(router, "y", "y failed", 0.5),
+    "end of fault": lambda router: set_fault(router, "x", None, 0.5),
     "address lost": lambda router: router.lose_state("IP", 0.5),
     "reload": lambda router: router.configure(router.settings, 0.5),
     "stop": lambda router: router.stop(),
@@ -315,7 +322,7 @@ def test_each_event_in_each_state(state, event):
     elif state is MASTER:
         router.become_master(0.0, Reason.NO_ADVERTS, "")
     elif state is FAULT:
-        router.set_fault("x", "x failed", 0.0)
+        set_fault(router, "x", "x failed", 0.0)
     host.take()
     expected = RESULTS.get((state, event), (state, round(router.deadline, 3), []))
     EVENTS[event](router)
@@ -326,9 +333,9 @@ def test_each_event_in_each_state(state, event):
 def test_no_member_is_a_backup_for_a_moment_while_its_group_has_a_fault():
     group, host, _ = group_of(100, 100)
     for router in group.members():
-        router.set_fault("x", "x failed", 1.0)
+        set_fault(router, "x", "x failed", 1.0)
     host.take()
-    group.members()[0].set_fault("x", None, 2.0)
+    set_fault(group.members()[0], "x", None, 2.0)
     assert host.take() == []
 
 
@@ -337,11 +344,11 @@ def test_a_group_that_starts_with_a_fault_recovers(failed):
     group, host, clock = group_of(100, 100, 100)
     for router in group.members():
         router.stop()
-    group.members()[failed].set_fault("x", "x failed", 0.0)
+    set_fault(group.members()[failed], "x", "x failed", 0.0)
     host.take()
     group.start(0.0)
     assert [action[1] for action in host.take()] == ["FAULT"] * 4
-    group.members()[failed].set_fault("x", None, 0.0)
+    set_fault(group.members()[failed], "x", None, 0.0)
     clock.run(4.0)
     assert states(group) == {MASTER}
 

@@ -1,0 +1,32 @@
+"""Whether the other nodes can do without this one."""
+
+import pytest
+
+from keepalive_py.net import parse_address
+from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.departure import Peer, departure_obstacle
+
+VIP = "192.0.2.1"
+BY_BGP = HeldAddress(parse_address(VIP), AddressState.SERVING)
+BY_VRRP = HeldAddress(parse_address(VIP), AddressState.SERVING, is_exclusive=True)
+SERVING, STANDBY = Peer("b", serving=frozenset({VIP})), Peer("c", standby=frozenset({VIP}))
+
+
+@pytest.mark.parametrize(
+    ("held", "peers", "minimum", "expected"),
+    [
+        (BY_BGP, [SERVING], 1, ""),
+        (BY_BGP, [], 0, ""),
+        (BY_BGP, [STANDBY], 1, f"{VIP} is announced by no other node, but 1 must remain"),
+        (BY_BGP, [SERVING, STANDBY], 2, f"{VIP} is announced only by b, but 2 must remain"),
+        (BY_VRRP, [STANDBY], 1, ""),
+        (BY_VRRP, [Peer("b")], 1, f"{VIP} can be taken over by no other node, but 1 must remain"),
+    ],
+)
+def test_each_served_address_needs_other_nodes(held, peers, minimum, expected):
+    assert departure_obstacle([held], peers, minimum) == expected
+
+
+@pytest.mark.parametrize("state", [each for each in AddressState if each is not AddressState.SERVING])
+def test_an_address_without_traffic_keeps_no_node(state):
+    assert departure_obstacle([HeldAddress(parse_address(VIP), state)], [], 1) == ""
