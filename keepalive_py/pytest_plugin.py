@@ -7,12 +7,13 @@ keepalive_py, so it imports the package only when a fixture is used.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from keepalive_py.testing import Daemon, Server, VirtualClock
+    from keepalive_py.testing import Daemon, Pair, Server, VirtualClock
 
 with contextlib.suppress(ImportError):
     import pytest_asyncio
@@ -24,7 +25,7 @@ with contextlib.suppress(ImportError):
 
         clock = VirtualClock()
         yield clock
-        clock.close()
+        await clock.aclose()
 
     @pytest_asyncio.fixture
     async def mock_daemon(tmp_path: Path, virtual_clock: VirtualClock) -> AsyncIterator[StartDaemon]:
@@ -37,6 +38,22 @@ with contextlib.suppress(ImportError):
         """Start daemons whose checks use real sockets, in real time unless they get a `clock`."""
         async with contextlib.AsyncExitStack() as stack:
             yield daemon_starter(stack, tmp_path, sockets=True)
+
+    @pytest_asyncio.fixture
+    async def mock_pair(tmp_path: Path, virtual_clock: VirtualClock) -> AsyncIterator[StartPair]:
+        """Start two or more daemons on one simulated network and the virtual clock."""
+        from keepalive_py.testing import run_pair
+
+        async with contextlib.AsyncExitStack() as stack:
+
+            async def start(
+                config: str | Path | Mapping[str, str | Path], *names: str, **options: Any
+            ) -> Pair:
+                home = new_directory(tmp_path, "pair")
+                options = {"directory": home, "clock": virtual_clock, **with_own_directory(options, tmp_path)}
+                return await stack.enter_async_context(run_pair(config, *names, **options))
+
+            yield start
 
     @pytest_asyncio.fixture
     async def scripted_server() -> AsyncIterator[StartServer]:
@@ -62,24 +79,43 @@ class StartDaemon(Protocol):
     def __call__(self, config: str | Path, **options: Any) -> Awaitable[Daemon]: ...
 
 
+class StartPair(Protocol):
+    """One configuration and the names of the nodes, or a configuration for each name. The options are those
+    of keepalive_py.testing.run_pair."""
+
+    def __call__(
+        self, config: str | Path | Mapping[str, str | Path], *names: str, **options: Any
+    ) -> Awaitable[Pair]: ...
+
+
 class StartServer(Protocol):
-    """`kind`: tcp, http, smtp, udp, dns. The options are those of keepalive_py.testing.Server."""
+    """`kind`: tcp, http, smtp, redis, agent, udp, dns. The options are those of
+    keepalive_py.testing.Server."""
 
     def __call__(self, kind: str = "tcp", **options: Any) -> Awaitable[Server]: ...
+
+
+def new_directory(parent: Path, name: str) -> Path:
+    paths = (parent / f"{name}-{number}" for number in itertools.count(1))
+    path = next(path for path in paths if not path.exists())
+    path.mkdir()
+    return path
+
+
+def with_own_directory(options: dict[str, Any], directory: Path) -> dict[str, Any]:
+    """Let the daemon use the directory of the test, wherever pytest has put it."""
+    return {**options, "reach": (directory, *options.get("reach", ()))}
 
 
 def daemon_starter(stack: contextlib.AsyncExitStack, directory: Path, **defaults: Any) -> StartDaemon:
     """Return a function that starts daemons, each with a directory of its own. `stack` stops them."""
     from keepalive_py.testing import run_daemon
 
-    count = 0
-
     async def start(config: str | Path, **options: Any) -> Daemon:
-        nonlocal count
-        count += 1
-        home = directory / f"daemon-{count}"
-        home.mkdir()
-        daemon = run_daemon(config, **{"directory": home, **defaults, **options})
+        home = new_directory(directory, "daemon")
+        daemon = run_daemon(
+            config, **{"directory": home, **defaults, **with_own_directory(options, directory)}
+        )
         return await stack.enter_async_context(daemon)
 
     return start

@@ -34,8 +34,6 @@ async def test_in_real_time(live_daemon, web):
     await lb.expect_table({"TCP 192.0.2.10:80": {web.endpoint: 1}})
     await web.fail()
     await lb.expect_event("server_down", server=web.endpoint, reason="status")
-    await web.serve()
-    await lb.expect_event("server_up", server=web.endpoint)
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from typing import Any, Final
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
-from keepalive_py.announcer.routing_monitor import RoutingMonitor
+from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.announcer.uplink_monitor import UplinkMonitor
@@ -72,11 +72,13 @@ class Announcer(Component):
         event_log: EventLog,
         event_counts: Counter[str],
         node: Node,
-        open_kernel: Callable[[], Rtnetlink] = Rtnetlink,
+        open_kernel: Callable[[], Rtnetlink],
+        open_client: OpenClient,
     ) -> None:
         self._node = node
         self.task: AnnouncerTask | None = None
-        self.open_kernel = open_kernel
+        self._open_kernel = open_kernel
+        self._open_client = open_client
         self._source = source
         self._dataplane = dataplane
         self._drift = drift
@@ -108,11 +110,12 @@ class Announcer(Component):
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
         """Raise OSError."""
         reporter = Reporter(self._event_log, self._event_counts)
-        kernel = self.open_kernel()
+        kernel = self._open_kernel()
         listener = kernel.listener()
         return AnnouncerTask(
-            block, self._source, self._dataplane, self._drift, reporter, kernel, listener, self._node
-        )
+            block, self._source, self._dataplane, self._drift, reporter, kernel, listener, self._node,
+            self._open_client,
+        )  # fmt: skip
 
     def on_events(self, events: Sequence[Event]) -> None:
         self.wake()
@@ -170,6 +173,7 @@ class AnnouncerTask:
         kernel: Rtnetlink,
         listener: Listener,
         node: Node,
+        open_client: OpenClient,
     ) -> None:
         self.block = block
         self.status: dict[str, Any] = {}
@@ -179,7 +183,9 @@ class AnnouncerTask:
         self.connections = ConnectionMonitor(dataplane, source.clock)
         self.vips = VipStates(source, node, self.connections, reporter)
         self.uplinks = UplinkMonitor(kernel, reporter, on_failure=self.wake)
-        self.routing = RoutingMonitor(block, reporter, source.clock, self.vips.exported, self.wake)
+        self.routing = RoutingMonitor(
+            block, reporter, source.clock, self.vips.exported, self.wake, open_client
+        )
         client = self.routing.client
         gap = client is not None and client.delete_before_add
         self.addresses = VipAddresses(kernel, block, reporter, drift, delete_before_add=gap)

@@ -9,15 +9,16 @@ from typing import Any, Final
 
 from keepalive_py.announcer.export_monitor import ExportMonitor, export_mismatches
 from keepalive_py.announcer.reporter import Reporter
-from keepalive_py.announcer.routing import client_class
 from keepalive_py.announcer.routing.client import Exports, RoutingDaemonClient, RoutingDaemonError, Session
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, RoutingDaemon
 from keepalive_py.net import Address
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 
 FAST_POLL_INTERVAL: Final = 0.1  # seconds, while a change of the exports is expected
 MAX_LOGGED_PROBLEMS: Final = 10  # until the routing daemon answers again
+
+OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 
 
 class RoutingMonitor:
@@ -33,12 +34,11 @@ class RoutingMonitor:
         clock: Callable[[], float],
         announced: Callable[[], Mapping[Address, bool]],
         on_session_change: Callable[[], None],
+        open_client: OpenClient,
     ) -> None:
         daemon = block.routing_daemon
         self.name = "" if daemon is None else daemon.kind
-        self.client: RoutingDaemonClient | None = (
-            None if daemon is None else client_class(daemon.kind)(daemon.place)
-        )
+        self.client = None if daemon is None else open_client(daemon)
         self.sessions: dict[str, Session] = {}
         self.exports: Exports = {}
         self._block = block

@@ -11,7 +11,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction, LogFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
-from keepalive_py.control.webhooks import Webhooks
+from keepalive_py.control.webhooks import Post, Webhooks
 
 
 class ControlService(Component):
@@ -19,10 +19,10 @@ class ControlService(Component):
 
     name = "control"
 
-    def __init__(self, host: Backend, warn: LogFunction, internal_error: ErrorFunction) -> None:
+    def __init__(self, host: Backend, warn: LogFunction, internal_error: ErrorFunction, post: Post) -> None:
         self.host = host
         self.tcp = TcpListener(host, warn, internal_error)
-        self.webhooks = Webhooks(warn)
+        self.webhooks = Webhooks(warn, post)
 
     async def prepare(self, config: Config) -> None:
         """Webhooks begin before the table and the checks, so that they get the first events."""

@@ -6,7 +6,6 @@ alone, until a reload or a request needs more. To add a feature, write a `Compon
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -16,7 +15,6 @@ from keepalive_py.announcer.routing import client_class
 from keepalive_py.announcer.service_status import ServiceSource
 from keepalive_py.announcer.vip_addresses import DriftHandler
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.client_address.component import ModuleKeeper
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.membership import NodeParts
@@ -26,7 +24,6 @@ from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.reconcile import DriftPolicy
 from keepalive_py.config.extensions import EXTRA_BLOCKS
-from keepalive_py.config.model import Config
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.control.http.unix_socket import SERVER_MODULE
 from keepalive_py.control.service import ControlService
@@ -37,9 +34,9 @@ from keepalive_py.daemon.balancer.new_checks import run_new_checks
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.control_backend import ControlBackend, config_source
 from keepalive_py.daemon.dbus_component import DbusComponent
+from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.keepalived_beside import KeepalivedBeside
 from keepalive_py.daemon.mibs.component import SnmpComponent
-from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
 from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (see below)
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
@@ -50,27 +47,20 @@ from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.table_claim import TableClaim
-from keepalive_py.dataplane import AUTO, agent_of, choose
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.fullnat.patched_kernel import PatchedKernel, forwarder_of
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
-from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.bpf import programs
-from keepalive_py.plan.fwmarks import FwmarkSettings
-from keepalive_py.probing import Engine
-from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
 from keepalive_py.system.entropy import Deferred
-from keepalive_py.system.state_directory import StateDirectory
 
 __all__ = ["Assembly"]
 
@@ -92,6 +82,7 @@ class Assembly:
         self,
         basic: BasicParts,
         reloader: Reloader,
+        host: Host,
         dataplane: Dataplane,
         dbus_actions: Mapping[str, Callable[[], None]],
     ) -> None:
@@ -111,7 +102,7 @@ class Assembly:
             self.components.on_events,
             reconcile_interval=options.reconcile_interval,
             state=state,
-            create_probes=self.create_probes,
+            host=host,
             log_each_check=options.log_detail > 0,
             event_log=event_log,
         )
@@ -123,7 +114,7 @@ class Assembly:
         requests = ConfigRequests(reloader, pools)
 
         # The virtual addresses.
-        modules = ModuleKeeper(state, lambda: balancer.on_change())
+        modules = host.create_module_keeper(state, lambda: balancer.on_change())
         source = ServiceSource(
             clock=basic.engine.clock,
             services=lambda: balancer.services,
@@ -139,7 +130,10 @@ class Assembly:
         diagnosis = Diagnosis(
             DiagnosisSource(writer, source.fwmarks, lambda: running.loaded.diagnostics), node
         )
-        announcer = Announcer(source, dataplane, drift, event_log, balancer.statistics.events, node)
+        announcer = Announcer(
+            source, dataplane, drift, event_log, balancer.statistics.events, node, host.open_rtnetlink,
+            host.open_routing_daemon,
+        )  # fmt: skip
         balancer.on_change = announcer.wake
         bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
         self._holders = announcer, vrrp, bound
@@ -159,7 +153,8 @@ class Assembly:
                 replicator.on_nodes,
                 lambda endpoints: health_of(balancer.services, endpoints),
                 lambda: node.drains.of(None, time.time()),
-            )
+            ),
+            host.open_gateway,
         )
         cluster_drains = ClusterDrains(balancer)
         description.completed_drains, cluster_drains.on_change = cluster_drains.completed, self._tell_cluster
@@ -168,7 +163,7 @@ class Assembly:
         context = SnapshotContext(balancer, self.components, basic.started_at)
         self.dumps = BalancerDumps(context)
         self.backend = ControlBackend(context, requests, config_source(options), basic.started_monotonic)
-        control = ControlService(self.backend, log.warning, log.internal_error)
+        control = ControlService(self.backend, log.warning, log.internal_error, host.post_webhook)
         self.backend.webhooks = control.status
 
         # `prepare`, `configure` and `close` go through the list from the top, `release` from the bottom.
@@ -180,9 +175,8 @@ class Assembly:
             NftablesOptions(dataplane.name),
             SessionRules(dataplane, source.fwmarks),
             TableSizes(dataplane.name),
-            HaSuspend(
-                balancer
-            ),  # before the announcer, which may wait for a drain: it decides what is checked
+            # Before the announcer, which may wait for a drain: it decides what is checked.
+            HaSuspend(balancer, host.open_rtnetlink),
             modules,  # before the announcer, which asks for their state
             OptionInserter(forwarder_of(dataplane), state),
             PatchedKernel(dataplane),
@@ -214,29 +208,6 @@ class Assembly:
             control,  # last: webhooks report what the others do
         ]
         self.components.add(*components)
-
-    @staticmethod
-    async def open_dataplane(config: Config, options: Options, state: StateDirectory) -> Dataplane:
-        """Raises KeepaliveError, OSError."""
-        name = options.dataplane
-        log.logger.debug("Initializing ipvs")
-        if name == AUTO and not options.serve_checkers:  # for the sync daemon, which only IPVS has
-            with contextlib.suppress(FeatureMissing):
-                ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
-                await ipvs.open()
-                return ipvs
-            name = "memory"
-        return await choose(
-            name,
-            namespace=config.global_defs.net_namespace_ipvs,
-            warn=log.warning if config.virtual_servers else log.logger.debug,
-            agent=agent_of(config),
-            marks=FwmarkSettings.of(config.global_defs),
-            state=state,
-        )
-
-    def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
-        return Probes(engine, REGISTRY, on_verdict)
 
     async def adopt(self) -> None:
         """Claim and read the table: the steps of a start that can fail. Raises KeepaliveError, OSError."""

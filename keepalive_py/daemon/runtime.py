@@ -20,19 +20,18 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
+from keepalive_py.daemon.basic_host import BasicHost
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.needs import is_vrrp_only, starts_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory
-from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
@@ -42,13 +41,8 @@ from keepalive_py.daemon.upgrade_requests import UpgradeRequests
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.node.component import Node
 from keepalive_py.notify.boundary_scripts import run_boundary_script
-from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
+from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.notifier import Notifier
-from keepalive_py.notify.scripts import Launch
-from keepalive_py.notify.security import account
-from keepalive_py.probing import Engine
-from keepalive_py.probing.ring import open_ring
-from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log, succession, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.late_imports import ProgramReplaced
@@ -83,8 +77,14 @@ class DaemonRuntime:
     reloader: Reloader
 
     def __init__(
-        self, options: Options, loaded: LoadedConfig, paths: Paths, systemd: ServiceNotifier
+        self,
+        options: Options,
+        loaded: LoadedConfig,
+        paths: Paths,
+        systemd: ServiceNotifier,
+        host: BasicHost | None = None,
     ) -> None:
+        self.host = host or BasicHost()
         self.options = options
         self.running = RunningConfig(loaded)
         self.paths = paths
@@ -136,7 +136,7 @@ class DaemonRuntime:
         """Create the parts of the daemon. Raises KeepaliveError, OSError if the dataplane does not open."""
         basic = self.basic = self.create_basic_parts()
         self.reloader = Reloader(
-            self.options, self.running, basic, self.grow_for, self.history, self.load_config,
+            self.options, self.running, basic, self.grow_for, self.history, self.host.load_config,
             self.credentials, self.systemd, self.reload_requested, self.paths.reload_flag,
         )  # fmt: skip
         if not self.starts_vrrp_only():
@@ -146,16 +146,19 @@ class DaemonRuntime:
         )
 
     def create_basic_parts(self) -> BasicParts:
-        engine = self.engine = self.create_engine()
+        host = self.host
+        engine = self.engine = host.create_engine(self.options, self.credentials)
         engine.attach(asyncio.get_running_loop())
         node = Node(self.state)
-        notifier = Notifier(self.create_launcher(engine), account, log.warning, time.time)
+        launch = host.create_launcher(engine, self.credentials)
+        notifier = Notifier(launch, host.find_account, log.warning, time.time, host.open_fifo, host.send_mail)
         vrrp_options = VrrpOptions(
             self.state,
             self.paths.vrrp_pid,
             lambda: self.upgrades.is_accepted or self.options.keep_vips,
             lambda: self.upgrades.is_accepted,
             self.options.log_detail > 0,
+            host,
         )
         vrrp = VrrpComponent(self.event_log, notifier, engine.launcher, vrrp_options, node)
         node.holders.append(vrrp)
@@ -168,7 +171,7 @@ class DaemonRuntime:
             node=node,
             vrrp=vrrp,
             reload_time=ReloadTimeFile(self.reload_requested.set),
-            auto_priority=AutoPriority(),
+            auto_priority=AutoPriority(host.set_priority),
             notifier=notifier,
             watch=ConfigWatch(self.reload_requested.set, enabled=self.options.watch),
             stored_data=StoredData(self.state, self.paths.control),
@@ -203,18 +206,15 @@ class DaemonRuntime:
     def starts_vrrp_only(self) -> bool:
         return starts_vrrp_only(self.running.loaded, self.options) and not succession.is_waiting("BFD")
 
-    def assembly_class(self) -> type[Assembly]:
-        """Import all that a node needs beyond VRRP. Raises ProgramReplaced, OSError."""
-        from keepalive_py.daemon.assembly import Assembly
-
-        return Assembly
-
     async def assemble(self) -> Assembly:
-        """Raises KeepaliveError, OSError."""
-        create, handlers = self.assembly_class(), self.signal_handlers()
-        dataplane = await create.open_dataplane(self.running.config, self.options, self.state)
+        """Import and create all that a node needs beyond VRRP. Raises KeepaliveError, OSError."""
+        from keepalive_py.daemon.assembly import Assembly
+        from keepalive_py.daemon.host import Host
+
+        host, handlers = self.host if isinstance(self.host, Host) else Host(), self.signal_handlers()
+        dataplane = await host.open_dataplane(self.running.config, self.options, self.state)
         actions = {name: handlers[number] for name, number in DBUS_METHODS.items()}
-        return create(self.basic, self.reloader, dataplane, actions)
+        return Assembly(self.basic, self.reloader, host, dataplane, actions)
 
     async def grow(self) -> Assembly:
         """Add the rest to a node that only runs VRRP, wholly or not at all. It starts with the running
@@ -262,22 +262,6 @@ class DaemonRuntime:
         """Return when no other node of the cluster is upgraded."""
         if self.assembly is not None:
             await self.assembly.cluster.wait_turn()
-
-    def create_engine(self) -> Engine:
-        return Engine(
-            registry=REGISTRY,
-            on_error=log.checker_error,
-            resolve=self.credentials,
-            ring=open_ring(self.options.probe_engine, log.warning),
-        )
-
-    def create_launcher(self, engine: Engine) -> Launch:
-        return NotifyLauncher(engine, self.credentials).launch
-
-    def load_config(
-        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
-    ) -> LoadedConfig:
-        return load(options, capture, known)
 
     # ------------------------------------------------------------ signals
 

@@ -154,13 +154,13 @@ class InterfaceTable:
         if message.type in LINK_MESSAGES:
             link = wire.decode_link(message.payload)
             if link is not None:
-                self._apply_link(link, message.type == wire.RTM_NEWLINK, changes)
+                self.apply_link(link, message.type == wire.RTM_NEWLINK, changes)
         elif message.type in ADDRESS_MESSAGES:
             entry = wire.decode_address(message.payload)
             if entry is not None:
                 self._apply_address(entry, message, changes)
 
-    def _apply_link(self, link: LinkEntry, exists: bool, changes: Changes) -> None:
+    def apply_link(self, link: LinkEntry, exists: bool, changes: Changes) -> None:
         changes.has_link_events = True
         old = self.names.pop(link.ifindex, None)
         if old is not None:

@@ -10,6 +10,7 @@ links and addresses.
 
 from __future__ import annotations
 
+import contextvars
 import ctypes
 import errno
 import fcntl
@@ -108,7 +109,10 @@ def _run_in_thread(enter_namespace: Callable[[], None], function: Callable[[], T
         except BaseException as error:  # noqa: BLE001  # raised again in the calling thread
             result.set_exception(error)
 
-    thread = threading.Thread(target=work, name="namespace", daemon=True)
+    # With the caller's context variables, as `asyncio.to_thread` does.
+    thread = threading.Thread(
+        target=contextvars.copy_context().run, args=(work,), name="namespace", daemon=True
+    )
     thread.start()
     thread.join()
     return result.result()

@@ -2,13 +2,17 @@
 
 | file | contents |
 |---|---|
-| `daemon`, `expectations` | a running daemon, and assertions about it |
-| `servers`, `dialogues` | real servers with switchable behaviour, and the protocols that they speak |
-| `clock` | the virtual time of an event loop |
+| `daemon`, `faults`, `expectations` | a running daemon, what a test does to it, and assertions about it |
+| `pair`, `switch` | several daemons, and the network between them |
+| `in_process`, `vrrp_process` | the daemon's runtime and its VRRP process, without processes of their own |
+| `host`, `programs`, `stand_ins`, `confinement` | the simulated host, and the paths and listeners on it |
+| `sandbox` | what the daemon may touch, and the refusal of the rest |
+| `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
+| `servers`, `dialogues`, `application` | servers with switchable behaviour, and what they speak |
+| `backends`, `redirection` | which of them plays a real server, and how its checks get there |
 | `verdicts` | checks with results that the test sets |
-| `network` | links and addresses in memory |
-| `in_process` | the daemon's runtime without a process of its own |
-| `events` | events as a test asks for them and a failure shows them |
+| `clock`, `threads` | the virtual time of an event loop |
+| `records`, `events` | what has happened, as a test asks for it and a failure shows it |
 | `former_names` | the names of earlier releases |
 
 The fixtures are in `keepalive_py.pytest_plugin`. The handbook page is docs/testing.md.
@@ -19,7 +23,7 @@ The fixtures are in `keepalive_py.pytest_plugin`. The handbook page is docs/test
         await lb.advance(60)
         await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.2:80": 1})
 
-Only the kernel is replaced: configuration, health, plan, table writer, announcer and reload are the
+Only the host is replaced: configuration, health, plan, table writer, announcer, VRRP and reload are the
 daemon's own. What is exported here is stable, the rest is not.
 """
 
@@ -31,6 +35,8 @@ from keepalive_py.testing.dialogues import Answer
 from keepalive_py.testing.events import RecordedEvent
 from keepalive_py.testing.former_names import add_former_names
 from keepalive_py.testing.network import MemoryNetwork
+from keepalive_py.testing.pair import Pair, run_pair
+from keepalive_py.testing.records import Mail, WebhookCall
 from keepalive_py.testing.servers import DatagramServer, Server, self_signed
 
 __all__ = [
@@ -39,15 +45,19 @@ __all__ = [
     "Daemon",
     "DatagramServer",
     "Failed",
+    "Mail",
     "MemoryDataplane",
     "MemoryNetwork",
+    "Pair",
     "Passed",
     "Reason",
     "RecordedEvent",
     "Server",
     "Unknown",
     "VirtualClock",
+    "WebhookCall",
     "run_daemon",
+    "run_pair",
     "self_signed",
 ]
 

@@ -5,7 +5,12 @@ hold-down times of the announcer all wait for `advance`, which goes from one dea
 that is due before it continues. Nothing sleeps.
 
 Sockets do not follow the clock, so between two deadlines it has to wait for real work. A function in `busy`
-returns what is in progress. Work that takes longer than IDLE_TIMEOUT is taken to wait for virtual time.
+returns what is in progress. Work that takes longer than IDLE_TIMEOUT is taken to wait for virtual time. The
+threads of the loop count as such work, and have THREAD_TIMEOUT before time passes because of `run` or a
+timer.
+
+Runs are equal because the clock always starts at the same number, so that deadlines are rounded in the same
+way, and because timers of the same moment fire in the order in which they were set.
 """
 
 from __future__ import annotations
@@ -16,9 +21,13 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
 
+from keepalive_py.testing.threads import Threads
+
 T = TypeVar("T")
 
 IDLE_TIMEOUT: Final = 1.0  # real seconds
+THREAD_TIMEOUT: Final = 30.0  # real seconds
+START: Final = 2.0**22  # 48 days; from 2**24 on, a float is coarser than the nanosecond that asyncio needs
 IDLE_ITERATIONS: Final = 3  # iterations of the loop without a callback
 POLL_INTERVAL: Final = 0.0005  # real seconds
 
@@ -34,19 +43,42 @@ class VirtualClock:
         if not hasattr(loop, "_ready") or isinstance(getattr(loop, "time", None), _VirtualTime):
             raise RuntimeError("a virtual clock needs a loop of asyncio's own, without another one on it")
         self.loop = loop
-        self.now: float = loop.time()
+        self.now: float = START
         self.began = self.now
         self.busy: list[Busy] = []
+        self.before_close: list[Callable[[], Awaitable[None]]] = []  # see `aclose`
         self._timed_out: set[Hashable] = set()
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._count = 0
         self._call_at: Callable[..., asyncio.TimerHandle] = loop.call_at
+        self._threads = Threads.of(loop)
+        self._threads.is_inline = True
+        self._move_timers(START - loop.time())
         loop.time, loop.call_at = _VirtualTime(self), self._record_timer
+
+    async def aclose(self) -> None:
+        """Stop the daemons on this clock while it still runs, then close it."""
+        try:
+            while self.before_close:
+                await self.before_close.pop()()
+        finally:
+            self.close()
+
+    @property
+    def is_closed(self) -> bool:
+        return getattr(self.loop.time, "clock", None) is not self
 
     def close(self) -> None:
         """Give the loop its own time back."""
-        if isinstance(self.loop.__dict__.get("time"), _VirtualTime):
+        if not self.is_closed:
             del self.loop.time, self.loop.call_at
+            self._threads.is_inline = False
+            self._move_timers(self.loop.time() - self.now)
+
+    def _move_timers(self, seconds: float) -> None:
+        """Let the timers of the loop keep the time that they have left."""
+        for handle in self.loop._scheduled:
+            handle._when += seconds
 
     @property
     def elapsed(self) -> float:
@@ -54,22 +86,35 @@ class VirtualClock:
 
     async def advance(self, seconds: float) -> None:
         """Let `seconds` pass. Runs all that is due, in its order, and returns when nothing is left to do."""
+        await self.advance_until(lambda: False, seconds)
+
+    async def advance_until(self, condition: Callable[[], bool], seconds: float) -> bool:
+        """Advance to the first moment at which `condition` holds, by `seconds` at most. Return whether it
+        does."""
         if seconds < 0:
             raise ValueError("time goes forward")
         end = self.now + seconds
         await self.settle()
-        while (due := self.next_due()) is not None and due <= end:
+        while not condition():
+            due = self.next_due()
+            if due is None or due > end:
+                self.now = end
+                await self.settle()
+                return condition()
             self.now = due
-            await self.settle()
-        self.now = end
-        await self.settle()
+            await self._settle(THREAD_TIMEOUT)
+        return True
 
     async def settle(self) -> None:
         """Run all that is possible without time passing."""
+        await self._settle(IDLE_TIMEOUT)
+
+    async def _settle(self, thread_timeout: float) -> None:
         await self._run_callbacks()
-        limit = time.monotonic() + IDLE_TIMEOUT
+        began = time.monotonic()
         while in_progress := self._work_in_progress():
-            if time.monotonic() > limit:
+            has_threads = not in_progress.isdisjoint(self._threads.pending)
+            if time.monotonic() - began > (thread_timeout if has_threads else IDLE_TIMEOUT):
                 self._timed_out |= in_progress
                 return
             time.sleep(POLL_INTERVAL)  # noqa: ASYNC251 - for the kernel and other processes
@@ -78,14 +123,14 @@ class VirtualClock:
     async def run(self, work: Awaitable[T]) -> T:
         """Return the result of `work`. Time passes while it waits for a deadline."""
         task = asyncio.ensure_future(work)
-        while not task.done():
-            await self.settle()
+        while not task.done() and not self.is_closed:
+            await self._settle(THREAD_TIMEOUT)
             if not task.done():
                 due = self.next_due()
                 if due is None:
                     return await task  # it waits for a thread or a process
                 self.now = due
-        return task.result()
+        return await task
 
     def next_due(self) -> float | None:
         """Return the time of the next timer, if there is one."""
@@ -97,7 +142,9 @@ class VirtualClock:
         return None
 
     def _work_in_progress(self) -> set[Hashable]:
-        return {item for busy in self.busy for item in busy()} - self._timed_out
+        work = {*self._threads.pending, *(item for busy in self.busy for item in busy())}
+        self._timed_out &= work
+        return work - self._timed_out
 
     async def _run_callbacks(self) -> None:
         idle = 0
@@ -106,10 +153,26 @@ class VirtualClock:
             idle = 0 if self.loop._ready else idle + 1
 
     def _record_timer(self, when: float, callback: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        handle = self._call_at(when, callback, *args, **options)
         self._count += 1
+        handle = self._call_at(_Deadline(when, self._count), callback, *args, **options)
         heapq.heappush(self._timers, (when, self._count, handle))
         return handle
+
+
+class _Deadline(float):
+    """The time of a timer. Of equal ones the lower `number` is first: asyncio leaves their order open."""
+
+    number: int
+
+    def __new__(cls, when: float, number: int) -> _Deadline:
+        deadline = super().__new__(cls, when)
+        deadline.number = number
+        return deadline
+
+    def __lt__(self, other: float) -> bool:
+        if isinstance(other, _Deadline) and self == other:
+            return self.number < other.number
+        return float(self) < float(other)
 
 
 class _VirtualTime:

@@ -1,54 +1,72 @@
-"""A daemon inside the test's process, on a table in memory."""
+"""A daemon inside the test's process, on a simulated host."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Hashable, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from keepalive_py import dataclasses
 from keepalive_py.aliases.names import VIP_STATES
 from keepalive_py.aliases.python import word
-from keepalive_py.announcer.component import Announcer
-from keepalive_py.config.tools.render import SourceLines, render_text
+from keepalive_py.announcer.component import Announcer, block_of
+from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.errors import ConfigError
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.verdict import Reason, Verdict
+from keepalive_py.net import Address
+from keepalive_py.node.component import Node
 from keepalive_py.probing.reactor import TICK
-from keepalive_py.sources.files import FileSystem
+from keepalive_py.testing.backends import BackendChoice, Backends
 from keepalive_py.testing.clock import VirtualClock
-from keepalive_py.testing.events import RecordedEvent, format_criteria, recorded_event
+from keepalive_py.testing.events import RecordedEvent, format_criteria
 from keepalive_py.testing.expectations import Expectations
-from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment, loaded
+from keepalive_py.testing.faults import Faults
+from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
+from keepalive_py.testing.in_process import InProcessDaemon, load_runnable
 from keepalive_py.testing.network import MemoryNetwork
-from keepalive_py.testing.servers import RUNNING_SERVERS
+from keepalive_py.testing.programs import Programs
+from keepalive_py.testing.records import Mail, Records, WebhookCall
+from keepalive_py.testing.sandbox import Sandbox, inside
+from keepalive_py.testing.servers import RUNNING_SERVERS, Server
+from keepalive_py.testing.threads import Threads
 from keepalive_py.testing.verdicts import Verdicts
+from keepalive_py.vrrp.interface.wanted import VRRP_MARK
 
-__all__ = ["Daemon", "run_daemon"]
+__all__ = ["Daemon", "create_daemon", "run_daemon"]
 
 T = TypeVar("T")
+DrainRequest = Callable[[DrainRequests, Mapping[str, Any], str], Awaitable[object]]
 
 CONFIG_FILE: Final = "given.conf"  # for a configuration that is given as text
 
 
-class Daemon(Expectations):
-    """A running daemon. Created by `run_daemon`, or by the fixtures `mock_daemon` and `live_daemon`."""
+class Daemon(Faults, Expectations):
+    """A daemon on a simulated host. Created by `run_daemon`, by the fixtures `mock_daemon` and `live_daemon`,
+    or as a node of a pair."""
 
     def __init__(self, runtime: InProcessDaemon, environment: InProcessEnvironment) -> None:
         self.runtime = runtime
         self.environment = environment
-        self.events: list[RecordedEvent] = []
-        self._start_time = asyncio.get_running_loop().time()
-        environment.on_events = self._record_events
+        self._was_started = self._is_running = False
+        self._killed: list[asyncio.Task[None]] = []
+
+    @property
+    def name(self) -> str:
+        """The name of the node in a pair, else ""."""
+        return self.environment.records.node
+
+    @property
+    def host(self) -> SimulatedHost:
+        return self.runtime.simulated_host
 
     @property
     def balancer(self) -> LoadBalancer:
@@ -64,13 +82,53 @@ class Daemon(Expectations):
 
     @property
     def network(self) -> MemoryNetwork:
-        """The links and addresses of the host, as the announcer sees them."""
+        """The links and addresses of the host, as the announcer and VRRP see them."""
         return self.environment.network
 
     @property
     def scripts(self) -> list[str]:
         """The commands of the notify scripts that were due. None of them was run."""
         return self.environment.scripts
+
+    @property
+    def commands(self) -> list[str]:
+        """The notify, FIFO, startup and shutdown scripts that were due, with all their arguments."""
+        return self.environment.records.commands
+
+    @property
+    def mails(self) -> list[Mail]:
+        return self.environment.records.mails
+
+    @property
+    def webhooks(self) -> list[WebhookCall]:
+        return self.environment.records.webhooks
+
+    @property
+    def fifo_lines(self) -> dict[str, list[str]]:
+        """The lines of each notify FIFO, by its path in the configuration."""
+        return self.environment.records.fifo_lines
+
+    @property
+    def events(self) -> list[RecordedEvent]:
+        """The events of servers and services."""
+        return self.environment.records.events
+
+    @events.setter
+    def events(self, events: list[RecordedEvent]) -> None:
+        self.environment.records.events = events
+
+    @property
+    def history(self) -> list[RecordedEvent]:
+        """Also those of VRRP, addresses, scripts and mails, and the test's actions; in a pair, of all
+        nodes."""
+        return self.environment.records.history.events
+
+    def backend(self, server: str, kind: str | None = None) -> Server:
+        """Return the backend that plays ADDRESS:PORT. `kind` selects among several. Raises LookupError,
+        RuntimeError if the checks of this daemon use no sockets."""
+        if self.environment.backends is None:
+            raise RuntimeError("the checks of a mock daemon have no backends: set their results instead")
+        return self.environment.backends.find(server, kind)
 
     # Time.
 
@@ -93,11 +151,20 @@ class Daemon(Expectations):
         """Wait until the table is as configured, or every change was tried."""
         if self.environment.clock is not None:
             await self.environment.clock.settle()
-        await self.balancer.writer.wait_synced()
+        if self._is_running:
+            await self.balancer.writer.wait_synced()
 
     async def _run(self, work: Awaitable[T]) -> T:
+        """Do work of the daemon, in its sandbox."""
+        with self._inside():
+            task = asyncio.ensure_future(work)
         clock = self.environment.clock
-        return await (work if clock is None else clock.run(work))
+        return await (task if clock is None else clock.run(task))
+
+    def _inside(self) -> AbstractContextManager[None]:
+        """A dataplane that is, or stands for, one of the kernel is the test's choice of the real host."""
+        is_simulated = self.dataplane.name == MemoryDataplane.name and not self.dataplane.stands_in_because
+        return inside(self.environment.sandbox if is_simulated else None)
 
     # Results of checks.
 
@@ -132,12 +199,15 @@ class Daemon(Expectations):
         engine, probes = self.balancer.engine, self.balancer.probes
         for checker in self.checks(server, service, check):
             if checker in probes.subscriptions:
-                engine.run_now(probes.subscriptions[checker])
+                with self._inside():
+                    engine.run_now(probes.subscriptions[checker])
         if self.environment.clock is not None:
             await self.advance(TICK)
 
     def checks(self, server: str, service: str | None = None, check: str | None = None) -> list[CheckerState]:
         """Return the states of checks. Raises LookupError if there are none."""
+        if not self._was_started:
+            self._require_running()
         servers = [(state.vs, real) for state in self.balancer.services for real in state.servers]
         checkers = [
             checker
@@ -167,7 +237,7 @@ class Daemon(Expectations):
         """Return the state of each virtual address: `announced`, `draining` or `not_announced`, as a routing
         daemon sees it by the interface of the address."""
         await self.wait_synced()
-        task = self.announcer.task
+        task = self.announcer.task if self._is_running else None
         if task is None:
             return {}
         states = {task.block.interface: "announced", task.block.drain_interface: "draining"}
@@ -179,32 +249,132 @@ class Daemon(Expectations):
             for address in task.vips.policies
         }
 
-    def _record_events(self, events: Iterable[Event]) -> None:
-        self.events += [recorded_event(event, self._start_time) for event in events]
+    async def states(self) -> dict[str, str]:
+        """Return the state of each VRRP instance: MASTER, BACKUP, FAULT, or INIT before its start."""
+        await self.wait_synced()
+        process = self.host.vrrp_process
+        return {} if process is None or not self._is_running else process.states()
 
-    # Start, reload, stop.
+    def has_virtual_address(self, address: Address) -> bool:
+        """Tell whether the configuration has an address for VRRP or BGP."""
+        config = self.environment.programs.config
+        block = block_of(config)
+        instances = config.vrrp_instances.values()
+        lines = (line for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses))
+        return any(line.address == address for line in lines) or (
+            block is not None and any(address in prefix for prefix in block.prefixes)
+        )
+
+    def holds(self, address: Address) -> bool:
+        """Tell whether VRRP has set an address, or the announcer announces it."""
+        block = block_of(self.environment.programs.config)
+        if block is not None and block.interface in self.network.links_with(address):
+            return True
+        entries = self.network.machine.addresses.values()
+        return any(entry.proto == VRRP_MARK.proto and entry.address == address for entry in entries)
+
+    # Start, reload, drain, stop.
 
     async def start(self) -> None:
+        """Start the daemon, also again after `stop` or `kill`. Has no effect on one that runs."""
+        if self._is_running:
+            return
+        if self._was_started:
+            self._note("start")
+            self.runtime = self.runtime.successor(self.environment)
+        self._was_started = True
+        Threads.of(asyncio.get_running_loop())
         await self._run(self.runtime.begin())
+        self._is_running = True
         if self.environment.clock is not None:
             self.environment.clock.busy.append(self._pending_probes)
 
     async def reload(self, config: str | os.PathLike[str] | None = None) -> bool:
         """Reload the file, another file (a path) or a text. Returns False if the configuration was rejected
         and the running one stays."""
+        self._require_running()
         if isinstance(config, str):
             self.runtime.set_config(self.environment.directory / CONFIG_FILE, config)
         elif config is not None:
             self.runtime.set_config(Path(config))
+        self._note("reload")
         reloads = self.balancer.statistics.reloads
         await self._run(self.runtime.reloader.reload())
         await self.wait_synced()
         return self.balancer.statistics.reloads > reloads
 
+    async def drain(self, address: str | None = None) -> None:
+        """Drain a virtual address, or the whole node, as `keepalive-ctl drain --force` does. Raises
+        LookupError for an address that the node does not have."""
+        await self._request_drain(DrainRequests.create, address, "drain")
+
+    async def undrain(self, address: str | None = None) -> None:
+        await self._request_drain(DrainRequests.delete, address, "undrain")
+
+    async def _request_drain(self, request: DrainRequest, address: str | None, title: str) -> None:
+        self._require_running()
+        self._note(f"{title} {address or 'the node'}")
+        requests = DrainRequests(self.runtime.components.get(Node), self.balancer.event_log)
+        fields = {
+            "action": "drain",
+            "weight": None,
+            "seconds": 0,
+            "reason": "",
+            "node": not address,
+            "vip": address,
+        }
+        try:
+            await self._run(request(requests, fields, "the test"))
+        except ApiError as error:
+            raise LookupError(str(error)) from None
+
     async def stop(self) -> None:
         """Stop as at SIGTERM. Has no effect on a stopped daemon."""
-        if not self.balancer.writer.closed:
+        if self._is_running and not self.balancer.writer.closed:
+            self._note("stop")
             await self._run(self.runtime.end())
+        self._set_stopped()
+
+    async def kill(self) -> None:
+        """Cut the power of the node. It sends no further packet and runs no script, and loses its table and
+        its virtual addresses: `dataplane` and `network` are new objects."""
+        self._note("kill")
+        old = self.environment
+        for entry in old.network.machine.addresses.values():
+            self.host.on_machine_change("no address", entry)
+        self.environment = dataclasses.replace(
+            old,
+            dataplane=MemoryDataplane(),
+            network=old.network.after_reboot(),
+            sandbox=old.sandbox.renewed(),
+        )
+        # Tasks cannot be killed. So the daemon stops in order, but cut off from all that the test can see.
+        old.records, old.sandbox.is_dead = Records(), True
+        old.switch.detach(old.network.machine)
+        if self._is_running:
+            with inside(old.sandbox):
+                self._killed.append(asyncio.create_task(self.runtime.end()))
+        self._was_started = True
+        self._set_stopped()
+        await self.wait_synced()
+
+    async def close(self) -> None:
+        """Stop for good. Raises AssertionError if the daemon has tried to get past its simulated host."""
+        __tracebackhide__ = True
+        await self.stop()
+        await self._run(asyncio.gather(*self._killed))
+        refusals = self.environment.sandbox.refusals
+        if refusals:
+            attempts = "".join(f"\n  {action}" for action in dict.fromkeys(refusals))
+            refusals.clear()
+            raise AssertionError(f"the daemon tried to reach the real host, which was refused:{attempts}")
+
+    def _require_running(self) -> None:
+        if not self._is_running:
+            raise RuntimeError(f"{self.name or 'the daemon'} does not run: start it first")
+
+    def _set_stopped(self) -> None:
+        self._is_running = False
         clock = self.environment.clock
         if clock is not None and self._pending_probes in clock.busy:
             clock.busy.remove(self._pending_probes)
@@ -228,41 +398,50 @@ async def run_daemon(
     network: MemoryNetwork | None = None,
     options: Options | None = None,
     strict: bool = True,
+    backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
+    run_scripts: bool = True,
+    reach: Iterable[str | os.PathLike[str]] = (),
 ) -> AsyncIterator[Daemon]:
     """Run a daemon in this process until the end of the block. `config` is a text, or the path of a file.
 
     `sockets` False: checks use no sockets and return what `Daemon.set_results` set. `clock` None: real
-    time. `dataplane`: for example the one that an earlier daemon left. Scripts of checks run as the user of
-    the test, without script security; notify scripts do not run. Raises ConfigError for a configuration
-    with errors, with `strict` False only if it cannot be run.
+    time. `dataplane`: for example the one that an earlier daemon left. `backends` play the real servers of
+    checks with sockets. With `run_scripts`, a MISC_CHECK among those runs as the user of the test, without
+    script security; no other script runs. `reach` names what the daemon may touch beyond the test's own (see
+    Sandbox). Raises ConfigError for a configuration with errors, with `strict` False only if it cannot be
+    run.
     """
-    with tempfile.TemporaryDirectory(prefix="keepalive-") as temporary:
+    played = Backends(backends) if sockets or backends is not None else None
+    async with AsyncExitStack() as stack:
         environment = InProcessEnvironment(
-            directory or Path(temporary),
+            directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-"))),
             dataplane or MemoryDataplane(),
             network or MemoryNetwork(),
             clock,
-            None if sockets else Verdicts(),
+            Verdicts() if played is None else None,
+            played,
+            Programs(runs_checks=run_scripts),
+            Sandbox(reach),
         )
-        path = environment.directory / CONFIG_FILE if isinstance(config, str) else Path(config)
-        if isinstance(config, str):
-            path.write_text(config)
-        daemon = Daemon(load_daemon(path, environment, options or Options(), strict=strict), environment)
+        daemon = create_daemon(config, environment, options or Options(), strict=strict)
+        if played is not None:
+            played.check_names([environment.programs.config])
+            stack.push_async_callback(
+                lambda: played.aclose() if clock is None else clock.run(played.aclose())
+            )
+        stack.push_async_callback(daemon.close)
+        if clock is not None:  # pytest may end the fixture of the clock first
+            clock.before_close.append(daemon.stop)
         await daemon.start()
-        try:
-            yield daemon
-        finally:
-            await daemon.stop()
+        yield daemon
 
 
-def load_daemon(
-    path: Path, environment: InProcessEnvironment, options: Options, *, strict: bool
-) -> InProcessDaemon:
+def create_daemon(
+    config: str | os.PathLike[str], environment: InProcessEnvironment, options: Options, *, strict: bool
+) -> Daemon:
     """Read the configuration. Raises ConfigError with all errors."""
+    path = environment.directory / CONFIG_FILE if isinstance(config, str) else Path(config)
+    if isinstance(config, str):
+        path.write_text(config)
     options = dataclasses.replace(options, config_file=str(path), dump_dir=str(environment.directory))
-    config = loaded(options)
-    if config.config is None or (strict and config.errors):
-        lines = SourceLines(FileSystem())
-        text = "\n".join(render_text(error, lines) for error in config.errors)
-        raise ConfigError(text or f"there is no configuration in {path}")
-    return InProcessDaemon(options, environment, config)
+    return Daemon(InProcessDaemon(options, environment, load_runnable(options, strict=strict)), environment)

@@ -96,4 +96,22 @@ def _smtp_reply(server: Script, command: str, default: bytes) -> bytes:
     return answer.raw or b"%d %s\r\n" % (answer.status, answer.body.strip())
 
 
-DIALOGUES: Final[dict[str, Dialogue]] = {"tcp": echo, "http": http, "tls": http, "smtp": smtp}
+async def redis(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
+    """Accept any password, and answer PING."""
+    while request := await reader.read(65536):
+        server.requests.append(request)
+        reply = b"+PONG" if request.endswith(b"\r\nPING\r\n") else b"+OK"
+        writer.write((b"-ERR set to fail" if server.behaviour == "fail" else reply) + b"\r\n")
+        await writer.drain()
+
+
+async def agent(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
+    """Send the body of the answer as the line of an AGENT_CHECK."""
+    writer.write(b"down\n" if server.behaviour == "fail" else server.answers[""].body.strip() + b"\n")
+    await writer.drain()
+    await reader.read(-1)  # a close with unread data would reset the connection
+
+
+DIALOGUES: Final[dict[str, Dialogue]] = {
+    "tcp": echo, "http": http, "tls": http, "smtp": smtp, "redis": redis, "agent": agent,
+}  # fmt: skip

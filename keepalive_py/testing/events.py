@@ -13,14 +13,17 @@ from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import kind
 from keepalive_py.health.messages.names import vs_name
 
-MAX_EVENTS_SHOWN: Final = 12
+MAX_EVENTS_SHOWN: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
 class RecordedEvent:
     """One event. `at`: seconds since the start of the daemon; `kind`: as in the JSON log (server_down,
     quorum_lost, …); `reason`: the value of a Reason; `service` and `server`: ADDRESS:PORT or another name
-    (FWM 7, [group]:0); `text`: the line of the log, if the event has one."""
+    (FWM 7, [group]:0); `text`: the line of the log, if the event has one.
+
+    Events of VRRP have `instance` and `state`, those of a virtual address `address`. `node` is the name of
+    the node in a pair."""
 
     at: float
     kind: str
@@ -29,14 +32,21 @@ class RecordedEvent:
     server: str = ""
     check: str = ""
     text: str = ""
+    node: str = ""
+    instance: str = ""
+    state: str = ""
+    address: str = ""
 
     def __str__(self) -> str:
+        start = f"{self.at:9.3f} s  " + (f"{self.node}  " if self.node else "")
+        if not self.service:
+            return f"{start}{self.kind:16} {self.text}"
         subject = f"{self.server} of {self.service}" if self.server else self.service
         check = f"  {self.check}" if self.check else ""
-        return f"{self.at:9.3f} s  {self.kind:16} {self.reason:12} {subject}{check}"
+        return f"{start}{self.kind:16} {self.reason:12} {subject}{check}"
 
 
-def recorded_event(event: Event, start_time: float) -> RecordedEvent:
+def recorded_event(event: Event, start_time: float, node: str) -> RecordedEvent:
     vs = event.vs
     return RecordedEvent(
         round(event.at - start_time, 6),
@@ -46,6 +56,7 @@ def recorded_event(event: Event, start_time: float) -> RecordedEvent:
         str(event.rs.endpoint) if isinstance(event, ServerEvent) else "",
         event.check.KIND if isinstance(event, CheckEvent) else "",
         event_messages.log_line(event) or "",
+        node,
     )
 
 

@@ -30,7 +30,17 @@ class Expectations:
     possible without time passing.
     """
 
-    events: list[RecordedEvent]
+    @property
+    def events(self) -> list[RecordedEvent]:
+        raise NotImplementedError
+
+    @property
+    def history(self) -> list[RecordedEvent]:
+        raise NotImplementedError
+
+    @property
+    def name(self) -> str:
+        raise NotImplementedError
 
     @property
     def is_real_time(self) -> bool:
@@ -43,6 +53,9 @@ class Expectations:
         raise NotImplementedError
 
     async def announcements(self) -> dict[str, str]:
+        raise NotImplementedError
+
+    async def states(self) -> dict[str, str]:
         raise NotImplementedError
 
     async def expect_table(
@@ -75,11 +88,23 @@ class Expectations:
         service: str | None = None,
         reason: Reason | str | None = None,
         check: str | None = None,
+        instance: str | None = None,
+        state: str | None = None,
+        address: str | None = None,
         within: float = TIMEOUT,
     ) -> RecordedEvent:
         """Expect an event that matches, and return the last one."""
         __tracebackhide__ = True
-        criteria = _criteria(kind, server, service, reason, check)
+        criteria = _criteria(
+            kind,
+            reason,
+            server=server,
+            service=service,
+            check=check,
+            instance=instance,
+            state=state,
+            address=address,
+        )
         events = await self._poll(lambda: self._matching_events(criteria), bool, within)
         if not events:
             self._fail(f"no event with {format_criteria(criteria)}")
@@ -93,10 +118,22 @@ class Expectations:
         service: str | None = None,
         reason: Reason | str | None = None,
         check: str | None = None,
+        instance: str | None = None,
+        state: str | None = None,
+        address: str | None = None,
     ) -> None:
         """Expect that no event so far matches."""
         __tracebackhide__ = True
-        criteria = _criteria(kind, server, service, reason, check)
+        criteria = _criteria(
+            kind,
+            reason,
+            server=server,
+            service=service,
+            check=check,
+            instance=instance,
+            state=state,
+            address=address,
+        )
         events = await self._matching_events(criteria)
         if events:
             self._fail(f"there is an event with {format_criteria(criteria)}:\n  {events[-1]}")
@@ -111,9 +148,18 @@ class Expectations:
             lines = lines or ["  no VIPs"]
             self._fail("\n".join([f"expected to be announced: {sorted(expected)}", *lines]))
 
+    async def expect_state(self, instance: str, state: str, *, within: float = TIMEOUT) -> None:
+        """Expect a VRRP instance to be MASTER, BACKUP or FAULT."""
+        __tracebackhide__ = True
+        states = await self._poll(self.states, lambda states: states.get(instance) == state, within)
+        if states.get(instance) != state:
+            listed = ", ".join(f"{name} is {present}" for name, present in states.items())
+            self._fail(f"expected {instance} to be {state}, but {listed or 'no instance runs'}")
+
     async def _matching_events(self, criteria: Mapping[str, str | None]) -> list[RecordedEvent]:
         await self.wait_synced()
-        return [event for event in self.events if matches(event, criteria)]
+        others = (event for event in self.history if event.node == self.name and not event.service)
+        return [event for event in (*self.events, *others) if matches(event, criteria)]
 
     async def _poll(self, read: Callable[[], Awaitable[T]], is_met: Callable[[T], bool], within: float) -> T:
         """Return the first value that meets the condition, or the last one."""
@@ -126,14 +172,14 @@ class Expectations:
 
     def _fail(self, text: str) -> None:
         __tracebackhide__ = True
-        raise AssertionError(f"{text}\n{format_events(self.events)}")
+        raise AssertionError(f"{self.name and f'{self.name}: '}{text}\n{format_events(self.history)}")
 
 
 def _criteria(
-    kind: str, server: str | None, service: str | None, reason: Reason | str | None, check: str | None
+    kind: str, reason: Reason | str | None, *, server: str | None, service: str | None, **more: str | None
 ) -> dict[str, str | None]:
     reason = reason.value if isinstance(reason, Reason) else reason
-    return {"kind": kind, "server": server, "service": service, "reason": reason, "check": check}
+    return {"kind": kind, "server": server, "service": service, "reason": reason, **more}
 
 
 def _announced(states: Mapping[str, str]) -> set[str]:

@@ -1,32 +1,34 @@
-"""The links and addresses of a host, in memory: for the announcer, without a kernel."""
+"""The links and addresses of a host, in memory: for the announcer and VRRP, without a kernel."""
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Collection, Iterator, Sequence
-from itertools import count
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Sequence
+from ipaddress import ip_address
 from typing import Final, ParamSpec, TypeVar
 
-from keepalive_py.kernel.codecs.rtnetlink import AddressChange, Place
+from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressChange, AddressEntry, Place
+from keepalive_py.kernel.interface_table import place_of
 from keepalive_py.kernel.links import NUD_FAILED, InterfaceAddress, Link, Listener, Neighbour, Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.testing.machine import Machine
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
+HARDWARE_ADDRESS: Final = bytes.fromhex("020000000001")
 EVENTFD_VALUE: Final = (1).to_bytes(8, "little")
 
 
 class MemoryNetwork(Rtnetlink):
-    """Implements Rtnetlink on dictionaries. `marks` False: as a kernel before 5.18."""
+    """Implements Rtnetlink on a `Machine`, which VRRP uses too. `marks` False: as a kernel before 5.18."""
 
     def __init__(self, *links: str, marks: bool = True) -> None:
         self.marks = marks
-        self.held: dict[tuple[Address, int], int] = {}
         self.requests = 0
-        self._links: dict[str, Link] = {}
-        self._numbers = count(1)
+        self.machine = Machine(knows_subnets=False)
+        self.machine.observers.append(lambda kind, entry: self._notify())
         self._neighbours: dict[tuple[Address, int], Neighbour] = {}
         self._listeners: list[MemoryListener] = []
         for name in ("lo", *links):
@@ -36,42 +38,66 @@ class MemoryNetwork(Rtnetlink):
 
     def set_link(self, name: str, *, up: bool = True, carrier: bool = True, kind: str = "dummy") -> None:
         """Create or change a link."""
-        known = self._links.get(name)
-        index = next(self._numbers) if known is None else known.ifindex
-        self._links[name] = Link(index, name, up, carrier, kind)
+        self.machine.add_link(name, HARDWARE_ADDRESS)
+        index = self._index(name)
+        (self.machine.unplugged.discard if carrier else self.machine.unplugged.add)(index)
+        self.machine.set_link(index, flags=IFF_UP * up, kind=kind)
         self._notify()
 
     def remove_link(self, name: str) -> None:
         """Remove a link and its addresses."""
-        index = self._links.pop(name).ifindex
-        self.held = {place: proto for place, proto in self.held.items() if place[1] != index}
+        self.machine.delete_link(self._index(name))
+
+    def set_neighbour(self, address: Address | str, link: str, *, answers: bool) -> None:
+        address, index = ip_address(address), self._index(link)
+        self._neighbours[address, index] = Neighbour(address, index, 0 if answers else NUD_FAILED)
         self._notify()
 
-    def set_neighbour(self, address: Address, link: str, *, answers: bool) -> None:
-        index = self._links[link].ifindex
-        state = 0 if answers else NUD_FAILED
-        self._neighbours[address, index] = Neighbour(address, index, state)
-        self._notify()
-
-    def add_address(self, address: Address, link: str) -> None:
+    def add_address(self, address: Address | str, link: str) -> None:
         """Add an address as another program would, without the announcer's mark."""
-        self.held[address, self._links[link].ifindex] = 0
-        self._notify()
+        self.held[ip_address(address), self._index(link)] = 0
 
-    def remove_address(self, address: Address) -> None:
+    def remove_address(self, address: Address | str) -> None:
         """Remove an address from all links, as another program would."""
-        for place in [place for place in self.held if place[0] == address]:
-            del self.held[place]
-        self._notify()
+        for name in sorted(self.links_with(address)):
+            del self.held[ip_address(address), self._index(name)]
 
-    def links_with(self, address: Address) -> set[str]:
+    def links_with(self, address: Address | str) -> set[str]:
         """Return the links that have an address."""
-        return {name for name, link in self._links.items() if (address, link.ifindex) in self.held}
+        packed = ip_address(address).packed
+        return {self.machine.links[place[0]].name for place in self.machine.addresses if place[1] == packed}
 
     def addresses_of(self, link: str) -> set[Address]:
         """Return the addresses of a link."""
-        known = self._links.get(link)
-        return {address for address, index in self.held if known is not None and index == known.ifindex}
+        links = self.machine.links
+        return {
+            entry.address for entry in self.machine.addresses.values() if links[entry.ifindex].name == link
+        }
+
+    @property
+    def held(self) -> MutableMapping[Place, int]:
+        """The mark of each address, by the address and the index of its link."""
+        return _Marks(self.machine)
+
+    @held.setter
+    def held(self, marks: Mapping[Place, int]) -> None:
+        marks = dict(marks)
+        self.held.clear()
+        self.held.update(marks)
+
+    def after_reboot(self) -> MemoryNetwork:
+        """Return a copy without what the daemon has added."""
+        network = MemoryNetwork(marks=self.marks)
+        for link in self.links().values():
+            if not self.machine.links[link.ifindex].base:
+                network.set_link(link.name, up=link.up, carrier=link.carrier, kind=link.kind)
+        for entry in self.machine.addresses.values():
+            if not entry.proto and not (link_entry := self.machine.links[entry.ifindex]).base:
+                network.add_address(entry.address, link_entry.name)
+        for (address, index), neighbour in self._neighbours.items():
+            if index in self.machine.links:
+                network.set_neighbour(address, self.machine.links[index].name, answers=not neighbour.state)
+        return network
 
     def neighbours(self) -> list[Neighbour]:
         """Return what `set_neighbour` has set."""
@@ -94,22 +120,32 @@ class MemoryNetwork(Rtnetlink):
         """Do nothing: addresses stay, as in the kernel."""
 
     def links(self) -> dict[str, Link]:
-        return dict(self._links)
+        unplugged = self.machine.unplugged
+        return {
+            link.name: Link(
+                index, link.name, bool(link.flags & IFF_UP), (link.base or index) not in unplugged, link.kind
+            )
+            for index, link in self.machine.links.items()
+        }
 
     def addresses(self) -> list[InterfaceAddress]:
         return [
-            InterfaceAddress(address, address.max_prefixlen, index, proto if self.marks else 0)
-            for (address, index), proto in self.held.items()
+            InterfaceAddress(entry.address, entry.length, entry.ifindex, entry.proto if self.marks else 0)
+            for entry in self.machine.addresses.values()
         ]
 
     def neighbour(self, address: Address, ifindex: int) -> Neighbour | None:
         return self._neighbours.get((address, ifindex))
 
     def ensure_dummy(self, name: str) -> Link:
-        known = self._links.get(name)
+        known = self.links().get(name)
         if known is None or not known.up:
             self.set_link(name)
-        return self._links[name]
+        return self.links()[name]
+
+    def delete_link(self, name: str) -> None:
+        if name in self.links():
+            self.remove_link(name)
 
     async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call `function` without a thread, so that a virtual clock does not run ahead."""
@@ -123,12 +159,47 @@ class MemoryNetwork(Rtnetlink):
 
     def _change(self, change: AddressChange) -> int:
         self.requests += 1
-        place = (change.address, change.ifindex)
-        if change.mark is None:
-            return errno.EADDRNOTAVAIL if self.held.pop(place, None) is None else 0
-        known = place in self.held
-        self.held.setdefault(place, change.mark.proto)
-        return errno.EEXIST if known else 0
+        address, index, mark, _ = change
+        if mark is None:
+            return errno.EADDRNOTAVAIL if self.held.pop((address, index), None) is None else 0
+        return self.machine.add_address(AddressEntry(address, address.max_prefixlen, index, mark.proto))
+
+    def _index(self, name: str) -> int:
+        """Raises KeyError."""
+        link = self.machine.link(name)
+        if link is None:
+            raise KeyError(f"no link {name}; links: {', '.join(self.links())}")
+        return link.ifindex
+
+
+class _Marks(MutableMapping[Place, int]):
+    """The addresses of a machine, whatever their prefix length. New ones are host addresses."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+
+    def __getitem__(self, place: Place) -> int:
+        return self._find(place).proto
+
+    def __setitem__(self, place: Place, mark: int) -> None:
+        self.pop(place, None)
+        self._machine.add_address(AddressEntry(place[0], place[0].max_prefixlen, place[1], mark))
+
+    def __delitem__(self, place: Place) -> None:
+        self._machine.delete_address(place_of(self._find(place)))
+
+    def __iter__(self) -> Iterator[Place]:
+        return iter([(entry.address, entry.ifindex) for entry in self._machine.addresses.values()])
+
+    def __len__(self) -> int:
+        return len(self._machine.addresses)
+
+    def _find(self, place: Place) -> AddressEntry:
+        (address, index), entries = place, self._machine.addresses
+        for length in range(address.max_prefixlen, -1, -1):
+            if entry := entries.get((index, address.packed, length)):
+                return entry
+        raise KeyError(place)
 
 
 class MemoryListener(Listener):

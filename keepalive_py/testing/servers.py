@@ -1,7 +1,8 @@
 """Real servers with switchable behaviour.
 
-Over TCP a server speaks HTTP (`http`, `tls`), SMTP (`smtp`) or echoes (`tcp`). Over UDP it sends a fixed
-answer (`udp`) or speaks DNS (`dns`). Its behaviour can be changed at any time:
+Over TCP a server speaks HTTP (`http`, `tls`), SMTP (`smtp`), Redis (`redis`), the line of an AGENT_CHECK
+(`agent`), or echoes (`tcp`). Over UDP it sends a fixed answer (`udp`) or speaks DNS (`dns`). Its behaviour
+can be changed at any time:
 
     serve      as expected
     fail       replies with an error: HTTP 503, SMTP 421, DNS SERVFAIL; tcp: reset; udp: no reply
@@ -62,15 +63,16 @@ class Server:
         self.requests: list[bytes] = []
         self.behaviour = "refuse"
         self.delay = 0.0
-        self._tls = tls
+        self.tls = tls
         self._listener: asyncio.Server | None = None
         self._sockets: list[socket.socket] = []
         self._connections: set[asyncio.StreamWriter] = set()
         self._waiting_clients: set[Any] = set()
+        self._dropped_clients: set[Any] = set()
         self._reserved: socket.socket | None = None
         self.port = port or self._reserve_port()
         self.name = name or f"{address}:{port}"
-        self.answers = {"": Answer(body=self.name.encode())}
+        self.answers = {"": Answer(body=b"up" if kind == "agent" else self.name.encode())}
         RUNNING_SERVERS.add(self)
 
     def __str__(self) -> str:
@@ -123,7 +125,7 @@ class Server:
             listener = self._bind()
             self._sockets = [listener]
             self._listener = await asyncio.start_server(
-                self._serve, sock=listener, backlog=1024, ssl=self._tls
+                self._serve, sock=listener, backlog=1024, ssl=self.tls
             )
 
     def _check_behaviour(self, behaviour: str) -> None:
@@ -140,7 +142,9 @@ class Server:
         """Return whether a client that is connected to `target` gets no reply before time passes."""
         if target != (self.address, self.port):
             return False
-        return self.behaviour == "blackhole" or tuple(client[:2]) in self._waiting_clients
+        if self.behaviour == "blackhole":  # also after its end: the kernel repeats a SYN in real time
+            self._dropped_clients.add(tuple(client[:2]))
+        return tuple(client[:2]) in self._dropped_clients or tuple(client[:2]) in self._waiting_clients
 
     # Sockets.
 
@@ -186,6 +190,7 @@ class Server:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.hits += 1
+        self._dropped_clients.discard(tuple((writer.get_extra_info("peername") or ())[:2]))
         self._connections.add(writer)
         try:
             with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
@@ -207,7 +212,10 @@ class Server:
             if self.behaviour == "slow":
                 with self._keeping_waiting(writer):
                     await asyncio.sleep(self.delay)
-            await DIALOGUES[self.kind](self, reader, writer)
+            await self._converse(reader, writer)
+
+    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await DIALOGUES[self.kind](self, reader, writer)
 
     @contextlib.contextmanager
     def _keeping_waiting(self, writer: asyncio.StreamWriter) -> Any:

@@ -45,7 +45,7 @@ def members(node: Node) -> tuple[str, ...]:
     return () if worker is None or worker.settings is None else worker.settings.members
 
 
-async def test_nodes_find_each_other(nodes: Nodes, etcd: Etcd, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_find_each_other(monkeypatch: pytest.MonkeyPatch, nodes: Nodes, etcd: Etcd) -> None:
     """A node that stops stays a member, and all know each other after a restart without etcd."""
 
     def own_address(block: SessionReplication) -> Address:

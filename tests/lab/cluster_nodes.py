@@ -82,7 +82,14 @@ class Nodes:
         stack = self._stacks[name] = AsyncExitStack()
         text = config + cluster_block(self.etcd, name, more)
         daemon = await stack.enter_async_context(
-            run_daemon(text, options=options, directory=directory, dataplane=dataplane, strict=strict)
+            run_daemon(
+                text,
+                options=options,
+                directory=directory,
+                dataplane=dataplane,
+                strict=strict,
+                reach=["127.0.0.0/8"],
+            )
         )
         daemon.runtime.start_task(daemon.runtime.reloader.run(), "reload")
         return Node(name, directory, daemon)

@@ -25,6 +25,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry
 from keepalive_py.kernel.interface_table import place_of
 from keepalive_py.system import log
+from keepalive_py.testing.machine import Machine, parts_of
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.adverts.exchange import Accepted
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
@@ -33,7 +34,7 @@ from keepalive_py.vrrp.messages import Configure
 from keepalive_py.vrrp.routers.speaker import Speaker
 from keepalive_py.vrrp.settings import build_settings
 from lab.vrrp_host import instance
-from lab.vrrp_model import Clock, Loop, Machine, ModelKernel, parts_of
+from lab.vrrp_model import Clock, Loop, ModelKernel
 
 EVENTS_PER_SEED = 500
 GAPS = (0.0, 0.0, 0.0, 0.001, 0.01, 0.03, 0.1, 0.4, 0.4, 3.5)  # s between events; an advert interval is 1 s

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 from lab.vrrp_host import Host, instance
-from lab.vrrp_model import Machine
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressEntry, AddressOptions
 from keepalive_py.kernel.interface_table import place_of
+from keepalive_py.testing.machine import Machine
 from keepalive_py.vrrp.interface.routing import route_of
 from keepalive_py.vrrp.interface.wanted import WantedAddress
 

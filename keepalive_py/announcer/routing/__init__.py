@@ -10,14 +10,19 @@ import importlib
 
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
 from keepalive_py.announcer.routing.feed import RouteFeed
+from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
 
-__all__ = ["client_class", "feed_class"]
+__all__ = ["client_class", "feed_class", "open_client"]
 
 
 def client_class(name: str) -> type[RoutingDaemonClient]:
     """Return the client of a routing daemon."""
     found: type[RoutingDaemonClient] = importlib.import_module(f"{__name__}.{name}").Client
     return found
+
+
+def open_client(daemon: RoutingDaemon) -> RoutingDaemonClient:
+    return client_class(daemon.kind)(daemon.place)
 
 
 def feed_class(name: str) -> type[RouteFeed] | None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
-from keepalive_py.bfd.component import BfdChecks
+from keepalive_py.bfd.component import BfdChecks, OpenSpeaker
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.health.checker_state import CheckerState
@@ -22,10 +22,10 @@ class EventChecks(Component):
 
     name: ClassVar[str] = "event_checks"
 
-    def __init__(self, on_verdict: Callable[[CheckerState, Verdict], None]) -> None:
+    def __init__(self, on_verdict: Callable[[CheckerState, Verdict], None], open_bfd: OpenSpeaker) -> None:
         loop = asyncio.get_running_loop()
         self.files = FileChecks(loop, lambda: self._checkers, on_verdict)
-        self.bfd = BfdChecks(loop, lambda: self._checkers, on_verdict)
+        self.bfd = BfdChecks(loop, lambda: self._checkers, on_verdict, open_bfd)
         self._checkers: Sequence[CheckerState] = ()
 
     async def prepare(self, config: Config) -> None:

@@ -24,7 +24,7 @@ class HaSuspend(Component):
 
     name: ClassVar[str] = "ha_suspend"
 
-    def __init__(self, balancer: LoadBalancer, open_kernel: Callable[[], Rtnetlink] = Rtnetlink) -> None:
+    def __init__(self, balancer: LoadBalancer, open_kernel: Callable[[], Rtnetlink]) -> None:
         self._open_kernel = open_kernel
         self._balancer = balancer
         self._watch: AddressWatch | None = None

@@ -31,7 +31,8 @@ from keepalive_py.daemon.balancer.reload_changes import (
 )
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.daemon.balancer.table_task import TableTask
-from keepalive_py.daemon.balancer.takeover import is_takeover, recall_from
+from keepalive_py.daemon.balancer.takeover import recall_from
+from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
@@ -52,7 +53,6 @@ from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.probing import Engine
-from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.probing.tls import client_context
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -76,11 +76,12 @@ class LoadBalancer:
         *,
         reconcile_interval: float = 60.0,
         state: StateDirectory,
-        create_probes: Callable[[Engine, OnVerdict], Probes],
+        host: Host,
         log_each_check: bool = False,
         event_log: EventLog | None = None,
     ) -> None:
         self.running = running
+        self._host = host
         self._state = state
         self.log_each_check = log_each_check  # at a start and reload; otherwise one line for all
         self.engine = engine
@@ -89,8 +90,8 @@ class LoadBalancer:
         self.index: dict[ServiceState, int] = {}
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
         self.event_log = event_log or EventLog()
-        self.probes = create_probes(engine, self.on_check_result)
-        self.event_checks = EventChecks(self.on_event_result)
+        self.probes = host.create_probes(engine, self.on_check_result)
+        self.event_checks = EventChecks(self.on_event_result, host.open_bfd)
         self.overrides = OverrideStore(state, self.event_log, self.on_override)
         self.flow_expiry = FlowExpiry(self, dataplane.name, state)
         self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry)
@@ -123,7 +124,7 @@ class LoadBalancer:
         config, saved = self.running.config, self.health_store.load()
         table = self.writer.mirror.present
         fwmarks = await self.desired.allocate_fwmarks(config, table)
-        recall = recall_from(table, config, fwmarks) if table and is_takeover() else saved.restore
+        recall = recall_from(table, config, fwmarks) if table and self._host.is_takeover() else saved.restore
         services, events = lifecycle.start(
             config, self.engine.clock(), self.present, self.event_checks.files.known, recall
         )

@@ -131,7 +131,7 @@ async def test_an_internal_error_does_not_end_the_polling(
     monkeypatch.setattr(bird, "Client", Odd)
     before = log.internal_errors["the routing monitor"]
     config = CONFIG.format(directory=tmp_path).replace(
-        "announce_after 0", "announce_after 0\n routing_daemon bird"
+        "announce_after 0", f"announce_after 0\n routing_daemon bird {tmp_path}/bird.ctl"
     )
     lb = await mock_daemon(config)
     await lb.advance(30)
@@ -155,7 +155,7 @@ async def test_changing_errors_of_a_routing_daemon_are_logged_a_few_times(
     said: list[str] = []
     monkeypatch.setattr(log, "warning", said.append)
     config = CONFIG.format(directory=tmp_path).replace(
-        "announce_after 0", "announce_after 0\n routing_daemon bird\n poll 0.5"
+        "announce_after 0", f"announce_after 0\n routing_daemon bird {tmp_path}/bird.ctl\n poll 0.5"
     )
     lb = await mock_daemon(config)
     await lb.advance(60)
@@ -172,7 +172,7 @@ async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(
 
     monkeypatch.setattr(bird, "Client", Odd)
     config = CONFIG.format(directory=tmp_path).replace(
-        "announce_after 0", "announce_after 0\n routing_daemon bird"
+        "announce_after 0", f"announce_after 0\n routing_daemon bird {tmp_path}/bird.ctl"
     )
     lb = await mock_daemon(config)
     await lb.advance(5)

@@ -9,10 +9,10 @@ from ipaddress import ip_address
 import pytest
 from daemon_rig import Start, config_of
 
-from keepalive_py.bfd import component
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.testing.host import SimulatedHost
 
 SERVICE = "TCP 10.0.0.1:80"
 A = "10.0.1.1"
@@ -74,7 +74,7 @@ def spoken(monkeypatch: pytest.MonkeyPatch) -> list[Sessions]:
         made.append(Sessions(report, loop))
         return made[-1]
 
-    monkeypatch.setattr(component, "SpeakerThread", make)
+    monkeypatch.setattr(SimulatedHost, "open_bfd", staticmethod(make))
     return made
 
 

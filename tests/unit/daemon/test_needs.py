@@ -5,7 +5,7 @@ import errno
 
 import pytest
 
-from keepalive_py.daemon.assembly import Assembly
+from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.needs import starts_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
@@ -71,9 +71,6 @@ def test_what_an_earlier_run_has_left_needs_the_balancer(tmp_path, before, expec
 class Late(DaemonRuntime):
     """Starts small although it has no instance, so that the test can do without a VRRP process."""
 
-    error = None
-    opened = 0
-
     def starts_vrrp_only(self):
         return True
 
@@ -81,15 +78,17 @@ class Late(DaemonRuntime):
         if config.virtual_servers:
             await self.grow()
 
-    def assembly_class(self):
-        async def open_dataplane(*_):
-            await asyncio.sleep(0)
-            if self.error:
-                raise self.error
-            self.opened += 1
-            return MemoryDataplane()
 
-        return type("Memory", (Assembly,), {"open_dataplane": staticmethod(open_dataplane)})
+class MemoryHost(Host):
+    error = None
+    opened = 0
+
+    async def open_dataplane(self, *_):
+        await asyncio.sleep(0)
+        if self.error:
+            raise self.error
+        self.opened += 1
+        return MemoryDataplane()
 
 
 @pytest.fixture
@@ -97,7 +96,7 @@ async def late(tmp_path):
     (tmp_path / "conf").write_text("# nothing\n")
     options = Options(config_file=str(tmp_path / "conf"), control="none")
     loaded = load(options)
-    daemon = Late(options, loaded, paths(options, loaded.settings), ServiceNotifier({}))
+    daemon = Late(options, loaded, paths(options, loaded.settings), ServiceNotifier({}), MemoryHost())
     await daemon.build()
     await daemon.start()
     yield daemon
@@ -106,13 +105,13 @@ async def late(tmp_path):
 
 
 async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_path):
-    late.error = KernelError("read the table", errno.EPERM)
+    late.host.error = KernelError("read the table", errno.EPERM)
     (tmp_path / "conf").write_text(SERVICE)
     await late.reloader.reload()
     assert late.reloader.rejected.why.startswith("cannot open the dataplane: read the table")
     assert late.running.config.virtual_servers == ()
 
-    late.error = None
+    late.host.error = None
     await late.reloader.reload()
     assert late.reloader.rejected is None
     assert len(late.balancer.writer.mirror.present) == 1
@@ -125,7 +124,7 @@ async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
     first.cancel()
     await second
 
-    assert (late.opened, late.balancer.statistics.reloads) == (1, 1)
+    assert (late.host.opened, late.balancer.statistics.reloads) == (1, 1)
     assert late.balancer.table_task.is_running
 
 

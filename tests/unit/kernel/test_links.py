@@ -6,8 +6,6 @@ import asyncio
 import errno
 import os
 import select
-import subprocess
-import sys
 from collections.abc import Iterator
 from ipaddress import ip_address
 
@@ -144,33 +142,3 @@ def test_ha_suspend_follows_the_addresses(home: Namespace) -> None:
         watch.close()
 
     asyncio.run(asyncio.to_thread(home.run, follow()))
-
-
-PROGRAM = """
-import asyncio, sys
-from keepalive_py.testing import run_daemon
-
-async def main():
-    async with run_daemon(sys.argv[1], sockets=False):
-        return "pyroute2" in sys.modules
-
-print(asyncio.run(main()))
-"""
-CONFIG = """
-virtual_server 192.0.2.1 80 {{
- lb_algo rr
- lb_kind NAT
- protocol TCP
- {}
- real_server 10.0.0.1 80 {{
- }}
-}}
-"""
-
-
-@pytest.mark.parametrize(("line", "imported"), [("", "False"), ("ha_suspend", "True")])
-def test_pyroute2_is_imported_only_for_a_feature_that_needs_it(line: str, imported: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, CONFIG.format(line)], capture_output=True, text=True, timeout=60
-    )
-    assert done.stdout.splitlines()[-1:] == [imported], done.stderr

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from keepalive_py.node.drains import Drains
 from keepalive_py.testing import VirtualClock
 from keepalive_py.testing import clock as clock_room
 
@@ -87,15 +88,66 @@ async def test_the_loop_gets_its_own_time_back() -> None:
     before = loop.time()
     clock = VirtualClock()
     await clock.advance(1e6)
-    assert loop.time() >= before + 1e6
+    assert loop.time() == clock.began + 1e6
     with pytest.raises(RuntimeError, match="without another one"):
         VirtualClock()
     clock.close()
     clock.close()
-    assert loop.time() < before + 1e5
+    assert before <= loop.time() < before + 1e5
     await asyncio.sleep(0.001)
 
 
 async def test_time_does_not_go_backwards(virtual_clock: VirtualClock) -> None:
     with pytest.raises(ValueError, match="forward"):
         await virtual_clock.advance(-1)
+
+
+async def test_time_stands_while_a_thread_works(virtual_clock, monkeypatch):
+    monkeypatch.setattr(clock_room, "IDLE_TIMEOUT", 0.01)
+    ends = []
+
+    async def work_later():
+        await asyncio.sleep(1)
+        await asyncio.to_thread(time.sleep, 0.1)
+        ends.append(virtual_clock.elapsed)
+
+    task = asyncio.create_task(work_later())
+    await virtual_clock.run(asyncio.to_thread(time.sleep, 0.1))
+    assert virtual_clock.elapsed == 0
+    await virtual_clock.advance(5)
+    assert (ends, task.done()) == ([1], True)
+
+
+async def test_a_start_and_a_reload_take_no_time_however_slow_their_threads_are(mock_daemon, monkeypatch):
+    monkeypatch.setattr(Drains, "_read_files", lambda self, directory: time.sleep(0.1) or {})
+    lb = await mock_daemon(
+        "bgp_announcer {\n prefix 192.0.2.0/24\n}\nvirtual_server 192.0.2.10 80 {\n lb_algo rr\n lb_kind DR\n"
+        " protocol TCP\n alpha\n delay_loop 2\n real_server 10.0.0.1 80 {\n TCP_CHECK {\n }\n }\n}\n"
+    )
+    assert await lb.reload()
+    assert lb.clock.elapsed == 0
+    lb.fail("10.0.0.1:80", "timeout")
+    await lb.advance(60)
+    await lb.expect_no_event("server_up")
+
+
+async def test_timers_of_one_moment_fire_in_the_order_in_which_they_were_set(virtual_clock):
+    fired = []
+    for number in range(50):
+        asyncio.get_running_loop().call_later(1, fired.append, number)
+    await virtual_clock.advance(1)
+    assert fired == list(range(50))
+
+
+async def test_a_timer_keeps_the_time_that_it_has_left():
+    fired = asyncio.Event()
+    asyncio.get_running_loop().call_later(600, fired.set)
+    clock = VirtualClock()
+    await clock.advance(300)
+    assert not fired.is_set()
+    await clock.advance(300)
+    assert fired.is_set()
+    asyncio.get_running_loop().call_later(0.01, fired.clear)
+    clock.close()
+    await asyncio.sleep(0.05)
+    assert not fired.is_set()

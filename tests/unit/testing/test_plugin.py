@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -12,18 +13,32 @@ import pytest
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def run(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(directory: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "pytest", "-p", "keepalive_py.pytest_plugin", "-p", "no:cacheprovider"]
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1", **variables}
     return subprocess.run(
         [*command, "-q", *arguments],
         cwd=directory, env=environment, capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
 
 
-def test_the_example_suite_passes() -> None:
-    done = run(ROOT / "examples" / "testing")
-    assert done.returncode == 0, done.stdout
+def test_the_example_suite_passes_with_equal_events_each_time(tmp_path: Path) -> None:
+    """KEEPALIVE_REPEATS=100 runs it so often, four at a time."""
+
+    def events_of_run(number: int) -> str:
+        events = tmp_path / str(number)
+        path = f"{ROOT}:{ROOT / 'tests'}"
+        variables = {"PYTHONPATH": path, "PYTHONHASHSEED": str(number), "EVENTS": str(events)}
+        options = ("-p", "lab.kit_events", f"--basetemp={events}.tmp")
+        done = run(ROOT / "examples" / "testing", *options, **variables)
+        assert done.returncode == 0, done.stdout
+        return events.read_text()
+
+    with ThreadPoolExecutor(4) as pool:
+        first, *others = pool.map(events_of_run, range(int(os.environ.get("KEEPALIVE_REPEATS", "2"))))
+    assert "address_added" in first
+    for events in others:
+        assert events == first
 
 
 @pytest.mark.parametrize("mode", ["auto", "strict"])

@@ -1,0 +1,54 @@
+"""The ways to the host that every node needs. `host` has the others, and the rule for both."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.model import Mail
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.notify.fifo import Fifo
+from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
+from keepalive_py.notify.mail import MailMessage, SmtpFailed, send_mail
+from keepalive_py.notify.scripts import Launch
+from keepalive_py.notify.security import Account, account
+from keepalive_py.probing import Engine
+from keepalive_py.probing.ring import open_ring
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.system import log
+from keepalive_py.system.process import go_realtime
+from keepalive_py.vrrp.host import VrrpHost
+
+__all__ = ["BasicHost"]
+
+
+class BasicHost(VrrpHost):
+    def load_config(
+        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+    ) -> LoadedConfig:
+        """Its result has the paths and listening addresses that the components use."""
+        return load(options, capture, known)
+
+    def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
+        """It runs the checks, and all scripts but those of `create_launcher`."""
+        ring = open_ring(options.probe_engine, log.warning)
+        return Engine(registry=REGISTRY, on_error=log.checker_error, resolve=credentials, ring=ring)
+
+    def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
+        return NotifyLauncher(engine, credentials).launch
+
+    def find_account(self, user: str, group: str | None) -> Account:
+        return account(user, group)
+
+    def open_fifo(self, path: str, owner: Account | None, warn: Callable[[str], None]) -> Fifo:
+        return Fifo(path, owner, warn)
+
+    async def send_mail(
+        self, settings: Mail, message: MailMessage, recipients: Sequence[str] | None
+    ) -> dict[str, SmtpFailed]:
+        return await send_mail(settings, message, recipients)
+
+    def set_priority(self, priority: int) -> None:
+        go_realtime(priority)

@@ -1,0 +1,90 @@
+"""The seam between the daemon and its host, which the test kit replaces with `testing.host.SimulatedHost`.
+
+A component gets its way to sockets, netlink, processes and peers from a method here. The exceptions are those
+that only work beside a dataplane of the kernel, and files, whose paths come from `load_config`. Under the kit
+any other way is refused (`testing.sandbox`), and tests/unit/testing/test_closed.py fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from keepalive_py.announcer.routing import open_client
+from keepalive_py.announcer.routing.client import RoutingDaemonClient
+from keepalive_py.bfd import SpeakerThread
+from keepalive_py.bfd.speaker import Report
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.cluster.gateway import Gateway
+from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.config.model import Config
+from keepalive_py.control import webhooks
+from keepalive_py.daemon.balancer.takeover import is_takeover
+from keepalive_py.daemon.basic_host import BasicHost
+from keepalive_py.daemon.options import Options
+from keepalive_py.dataplane import AUTO, agent_of, choose
+from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.errors import FeatureMissing
+from keepalive_py.kernel.links import Rtnetlink
+from keepalive_py.plan.fwmarks import FwmarkSettings
+from keepalive_py.probing import Engine
+from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.system import log
+from keepalive_py.system.state_directory import StateDirectory
+
+if TYPE_CHECKING:
+    from aiohttp import ClientSession
+
+__all__ = ["Host"]
+
+
+class Host(BasicHost):
+    """Linux. The test kit overrides every method, those of the base classes too."""
+
+    async def open_dataplane(self, config: Config, options: Options, state: StateDirectory) -> Dataplane:
+        """Raises KeepaliveError, OSError."""
+        name = options.dataplane
+        log.logger.debug("Initializing ipvs")
+        if name == AUTO and not options.serve_checkers:  # for the sync daemon, which only IPVS has
+            with contextlib.suppress(FeatureMissing):
+                ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
+                await ipvs.open()
+                return ipvs
+            name = "memory"
+        return await choose(
+            name,
+            namespace=config.global_defs.net_namespace_ipvs,
+            warn=log.warning if config.virtual_servers else log.logger.debug,
+            agent=agent_of(config),
+            marks=FwmarkSettings.of(config.global_defs),
+            state=state,
+        )
+
+    def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+        return Probes(engine, REGISTRY, on_verdict)
+
+    def is_takeover(self) -> bool:
+        return is_takeover()
+
+    def open_rtnetlink(self) -> Rtnetlink:
+        return Rtnetlink()
+
+    def create_module_keeper(self, state: StateDirectory, on_change: Callable[[], None]) -> ModuleKeeper:
+        return ModuleKeeper(state, on_change)
+
+    def open_bfd(self, report: Report, loop: asyncio.AbstractEventLoop) -> SpeakerThread:
+        return SpeakerThread(report, loop)
+
+    def open_routing_daemon(self, daemon: RoutingDaemon) -> RoutingDaemonClient | None:
+        return open_client(daemon)
+
+    def open_gateway(self, block: Cluster) -> Gateway:
+        return Gateway(block)
+
+    async def post_webhook(self, session: ClientSession, url: str, body: bytes) -> None:
+        await webhooks.post(session, url, body)

@@ -1,0 +1,220 @@
+"""The servers on loopback that play the real servers of a configuration."""
+
+from __future__ import annotations
+
+import resource
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from keepalive_py.checkers.udp import UdpCheck
+from keepalive_py.checkers.web.http import HttpCheckConfig
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import Config
+from keepalive_py.net import Address, Endpoint
+from keepalive_py.testing.application import ApplicationServer
+from keepalive_py.testing.dialogues import Answer
+from keepalive_py.testing.sandbox import Sandbox, inside
+from keepalive_py.testing.servers import DatagramServer, Server
+
+__all__ = ["Backend", "BackendChoice", "Backends"]
+
+# The kind of server for each kind of check. Of several checks with one target the first in this table
+# decides.
+SERVER_KINDS: Final = {
+    "HTTP_GET": "http", "SSL_GET": "http", "TOA_CHECK": "http", "SMTP_CHECK": "smtp", "REDIS_CHECK": "redis",
+    "AGENT_CHECK": "agent", "TCP_CHECK": "tcp", "DNS_CHECK": "dns", "UDP_CHECK": "udp", "PING_CHECK": "tcp",
+}  # fmt: skip
+DATAGRAM_KINDS: Final = ("dns", "udp")
+SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit
+
+BackendChoice = Server | web.Application
+
+
+class Target(NamedTuple):
+    endpoint: Endpoint
+    is_datagram: bool
+
+
+class Backend:
+    """`is_ours`: the kit has made the server, so it speaks neither TLS nor the PROXY protocol. `derived` are
+    the answers that the kit took from the checks; None if the test has chosen the content."""
+
+    def __init__(self, server: Server, *, is_ours: bool, derived: dict[str, Answer] | None = None) -> None:
+        self.server = server
+        self.is_ours = is_ours
+        self.derived = derived
+
+    @property
+    def has_content(self) -> bool:
+        """Whether the test has decided what the pages contain."""
+        return self.server.answers != self.derived
+
+
+class Backends:
+    """`chosen` is one server or application for all real servers, or one by ADDRESS:PORT or ADDRESS. With
+    None, checks of loopback addresses are not redirected."""
+
+    def __init__(self, chosen: BackendChoice | Mapping[str, BackendChoice] | None = None) -> None:
+        self._is_complete = chosen is not None
+        self._common: BackendChoice | None = None
+        self._named: Mapping[str, BackendChoice] = {}
+        if isinstance(chosen, BackendChoice):  # an application is a mapping, too
+            self._common = chosen
+        elif chosen is not None:
+            self._named = chosen
+        for name, choice in self._named.items():
+            if not isinstance(choice, BackendChoice):
+                raise TypeError(f"the backend for {name} is no scripted server and no aiohttp application")
+        self._backends: dict[Target, Backend] = {}
+        # Where checks go while their backend ignores SYNs: the kernel repeats a SYN in real time.
+        self.blackhole: Server | None = None
+        self._by_server: dict[str, list[Target]] = {}  # by the name of the real server
+        self._runners: dict[int, web.AppRunner] = {}  # by the id of the application
+
+    def check_names(self, configs: list[Config]) -> None:
+        """Raises LookupError for a name that no check would use."""
+        known = {
+            name for config in configs for server, check in _checks(config) for name in _names(server, check)
+        }
+        if unknown := self._named.keys() - known:
+            listed = ", ".join(sorted(name for name in known if name.rpartition(":")[2].isdecimal()))
+            raise LookupError(
+                f"backends: no check goes to {', '.join(sorted(unknown))}; checked: {listed or 'none'}"
+            )
+
+    async def configure(self, config: Config, sandbox: Sandbox) -> None:
+        """Start the backends that `config` needs. Those that exist keep their behaviour."""
+        order = list(SERVER_KINDS)
+        with inside(None):
+            for server, check in sorted(_checks(config), key=lambda pair: order.index(pair[1].KIND)):
+                target = _target(check)
+                if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
+                    continue
+                if target not in self._backends:
+                    named = next(
+                        (self._named[name] for name in _names(server, check) if name in self._named), None
+                    )
+                    if named is None and self._is_real(check, sandbox):
+                        continue
+                    await self._open_blackhole()
+                    self._backends[target] = await self._create(check, named)
+                if target not in self._by_server.setdefault(str(server), []):
+                    self._by_server[str(server)].append(target)
+                _derive_answers(self._backends[target], check)
+
+    async def _open_blackhole(self) -> None:
+        if self.blackhole is None:
+            self.blackhole = Server()
+            await self.blackhole.blackhole()
+
+    def _is_real(self, check: NetworkCheckConfig, sandbox: Sandbox) -> bool:
+        address, port = check.target.address, check.target.port
+        if address.is_loopback and not self._is_complete:
+            return True
+        return sandbox.may_reach(str(address), port) or (
+            check.PORTLESS and sandbox.is_named(str(address), None)
+        )
+
+    async def _create(self, check: NetworkCheckConfig, named: BackendChoice | None) -> Backend:
+        kind, name = SERVER_KINDS[check.KIND], str(check.target)
+        choice = self._common if named is None else named
+        is_datagram = kind in DATAGRAM_KINDS
+        if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
+            return Backend(choice, is_ours=False)
+        _raise_descriptor_limit()
+        if isinstance(choice, web.Application) and kind in ("http", "tcp"):
+            backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_ours=True)
+        else:
+            server = (DatagramServer if is_datagram else Server)(kind=kind, name=name)
+            backend = Backend(server, is_ours=True, derived=dict(server.answers))
+        await backend.server.serve()
+        return backend
+
+    async def _handlers_of(self, application: web.Application) -> web.Server:
+        runner = self._runners.get(id(application))
+        if runner is None:
+            runner = web.AppRunner(application, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT)
+            await runner.setup()
+            self._runners[id(application)] = runner
+        assert runner.server is not None
+        return runner.server
+
+    def of_check(self, check: NetworkCheckConfig) -> Backend | None:
+        if check.KIND == "PING_CHECK":
+            backends = self.of_host(check.target.address)
+            return next((each for each in backends if each.server.behaviour != "blackhole"), None) or next(
+                iter(backends), None
+            )
+        return self._backends.get(_target(check))
+
+    def of_host(self, address: Address) -> list[Backend]:
+        """Return the backends over TCP that have an address."""
+        return [
+            backend
+            for target, backend in self._backends.items()
+            if target.endpoint.address == address and not target.is_datagram
+        ]
+
+    def find(self, name: str, kind: str | None) -> Server:
+        """Return the backend at ADDRESS:PORT, or else the one that the checks of this real server go to.
+        Raises LookupError."""
+        at_name = [target for target in self._backends if str(target.endpoint) == name]
+        for targets in (at_name, self._by_server.get(name, [])):
+            for target in targets:
+                if kind in (None, self._backends[target].server.kind):
+                    return self._backends[target].server
+        listed = ", ".join(
+            f"{target.endpoint} ({each.server.kind})" for target, each in self._backends.items()
+        )
+        raise LookupError(f"no backend for {name}; backends: {listed or 'none'}")
+
+    async def aclose(self) -> None:
+        for backend in self._backends.values():
+            if backend.is_ours:
+                await backend.server.aclose()
+        if self.blackhole is not None:
+            await self.blackhole.aclose()
+        while self._runners:
+            await self._runners.popitem()[1].cleanup()
+
+
+def _checks(config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
+    for service in config.virtual_servers:
+        for server in service.real_servers:
+            yield from (
+                (server.endpoint, check) for check in server.checks if isinstance(check, NetworkCheckConfig)
+            )
+
+
+def _target(check: NetworkCheckConfig) -> Target:
+    return Target(check.target, SERVER_KINDS[check.KIND] in DATAGRAM_KINDS)
+
+
+def _names(server: Endpoint, check: NetworkCheckConfig) -> tuple[str, ...]:
+    """Return what a test can call the backend of a check, the most exact name first."""
+    return str(check.target), str(server), str(check.target.address), str(server.address)
+
+
+def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
+    """Give a default backend the answers that pass a check, unless the test has set others."""
+    if backend.derived is None or backend.has_content:
+        return
+    answers = backend.server.answers
+    if isinstance(check, HttpCheckConfig):
+        for url in check.urls:
+            status = answers.get(url.path, answers[""]).status
+            if url.status and not any(first <= status <= last for first, last in url.status):
+                answers[url.path] = Answer(url.status[0][0], b"")
+    elif isinstance(check, UdpCheck) and check.require_reply and check.require_reply[0]:
+        answers[""] = Answer(
+            body=check.require_reply[0].ljust(check.min_reply_length, b"\0")[: check.max_reply_length]
+        )
+    backend.derived = dict(answers)
+
+
+def _raise_descriptor_limit() -> None:
+    """Each backend needs two descriptors, and the usual limit is 1024."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,0 +1,121 @@
+"""Change the paths and listeners of a configuration so that they are the test's own."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY, BgpAnnouncer
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.config.blocks.control import ControlApi
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.model import Config, GlobalDefs
+from keepalive_py.config.secret import Secret
+from keepalive_py.dataclasses import replace
+from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.snmp.subagent import DEFAULT_SOCKET, parse_socket
+from keepalive_py.testing.sandbox import Sandbox
+
+__all__ = ["Confinement", "may_reach_url"]
+
+GLOBAL_PATHS: Final = (
+    "config_save_dir", "state_dump_file", "stats_dump_file", "json_dump_file", "reload_check_config",
+    "reload_time_file", "reload_file",
+)  # fmt: skip
+SNMP_SWITCHES: Final = (
+    "enable_snmp_vrrp", "enable_snmp_keepalived", "enable_snmp_checker", "enable_snmp_rfc",
+    "enable_snmp_rfcv2", "enable_snmp_rfcv3",
+)  # fmt: skip
+LOOPBACK: Final = {4: parse_address("127.0.0.1"), 6: parse_address("::1")}
+DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+
+class Confinement:
+    """A path that is not the test's own moves below `directory`/root. With `shares_loopback` other nodes have
+    the same loopback addresses."""
+
+    def __init__(self, sandbox: Sandbox, directory: Path, *, shares_loopback: bool) -> None:
+        self._sandbox = sandbox
+        self._directory = directory
+        self._shares_loopback = shares_loopback
+
+    def path(self, path: str | os.PathLike[str]) -> Path:
+        """Return what the daemon uses in place of a path. Its directory exists."""
+        if self._sandbox.owns_path(path):
+            return Path(path)
+        moved = self._directory / "root" / os.path.abspath(path).lstrip("/")
+        moved.parent.mkdir(parents=True, exist_ok=True)
+        return moved
+
+    def apply(self, config: Config) -> Config:
+        blocks: dict[str, Callable[[Any], object]] = {
+            "bgp_announcer": self._announcer, "cluster": self._cluster, "control": self._control,
+        }  # fmt: skip
+        return replace(
+            config,
+            global_defs=self._globals(config.global_defs),
+            track_files={name: self._move(file, "path") for name, file in config.track_files.items()},
+            vrrp_instances={name: _with_keys(instance) for name, instance in config.vrrp_instances.items()},
+            extensions={
+                name: tuple(filter(None, map(blocks[name], values))) if name in blocks else values
+                for name, values in config.extensions.items()
+            },
+        )
+
+    def may_reach_snmp(self, socket: str | None) -> bool:
+        try:
+            place = parse_socket(socket or DEFAULT_SOCKET)
+        except ValueError:
+            return True  # the daemon reports it
+        return self._sandbox.owns_path(place) if isinstance(place, str) else self._sandbox.may_reach(*place)
+
+    def _move(self, block: Any, *fields: str) -> Any:
+        paths = {name: getattr(block, name) for name in fields}
+        return replace(block, **{name: str(self.path(path)) for name, path in paths.items() if path})
+
+    def _globals(self, settings: GlobalDefs) -> GlobalDefs:
+        switches = () if self.may_reach_snmp(settings.snmp_socket) else SNMP_SWITCHES
+        changes: dict[str, Any] = dict.fromkeys((*switches, "enable_dbus"), False)
+        moved: GlobalDefs = self._move(replace(settings, **changes), *GLOBAL_PATHS)
+        return moved
+
+    def _announcer(self, block: BgpAnnouncer) -> object:
+        if block.state_directory == STATE_DIRECTORY:
+            return replace(block, state_directory=str(self._directory / "announcer"))
+        return self._move(block, "state_directory")
+
+    def _cluster(self, block: Cluster) -> object:
+        if not any(may_reach_url(self._sandbox, url) for url in block.endpoints):
+            block = replace(block, start_timeout=0.0)
+        return self._move(block, "config_file")
+
+    def _control(self, block: ControlApi) -> object:
+        """Listen on loopback, where the test may call the API, or not at all."""
+        address, port = block.listen.address, block.listen.port
+        if self._sandbox.is_named(str(address), port):
+            return block
+        if self._shares_loopback or not (address.is_loopback or address.is_unspecified):
+            return None
+        return (
+            block if address.is_loopback else replace(block, listen=Endpoint(LOOPBACK[address.version], port))
+        )
+
+
+def may_reach_url(sandbox: Sandbox, url: str) -> bool:
+    parts = urlsplit(url)
+    return sandbox.may_reach(parts.hostname or "", parts.port or DEFAULT_PORTS.get(parts.scheme, 0))
+
+
+def _with_keys(instance: VrrpInstance) -> VrrpInstance:
+    """Derive the keys of `auth_hmac` that stand in files from their paths: a test needs no secrets."""
+    if instance.hmac is None:
+        return instance
+    keys = (
+        replace(key, secret=Secret(hashlib.sha256(os.fsencode(key.file)).hexdigest())) if key.file else key
+        for key in instance.hmac.keys
+    )
+    return replace(instance, hmac=replace(instance.hmac, keys=tuple(keys)))

@@ -1,0 +1,110 @@
+"""What a test can do to the host of a daemon."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
+from keepalive_py.testing.programs import require_name
+from keepalive_py.testing.sandbox import inside
+
+__all__ = ["Faults"]
+
+
+class Faults:
+    """The daemon notices each change as it would on a real host: a script at its next run, a link at once. A
+    name that the configuration does not have raises LookupError."""
+
+    environment: InProcessEnvironment
+
+    @property
+    def host(self) -> SimulatedHost:
+        raise NotImplementedError
+
+    def fail_script(self, name: str, status: int = 1) -> None:
+        """Let a vrrp_script end with this exit status."""
+        self._set_script(name, status, f"script {name} fails")
+
+    def hang_script(self, name: str) -> None:
+        """Let a vrrp_script run into its timeout."""
+        self._set_script(name, None, f"script {name} hangs")
+
+    def recover_script(self, name: str) -> None:
+        self._set_script(name, 0, f"script {name} succeeds")
+
+    def _set_script(self, name: str, status: int | None, text: str) -> None:
+        programs = self.environment.programs
+        require_name("vrrp_script", name, programs.config.vrrp_scripts)
+        programs.statuses[name] = status
+        self._note(text)
+
+    def fail_process(self, name: str) -> None:
+        """End the processes of a vrrp_track_process, by the name of the block or of the program."""
+        programs = self.environment.programs
+        programs.dead_processes |= programs.process_names(name)
+        self._note(f"process {name} ends")
+
+    def recover_process(self, name: str) -> None:
+        programs = self.environment.programs
+        programs.dead_processes -= programs.process_names(name)
+        self._note(f"process {name} starts")
+
+    def fail_link(self, name: str) -> None:
+        """Pull the cable of an interface."""
+        self._set_carrier(name, carrier=False)
+
+    def recover_link(self, name: str) -> None:
+        self._set_carrier(name, carrier=True)
+
+    def _set_carrier(self, name: str, *, carrier: bool) -> None:
+        network = self.environment.network
+        links = network.links()
+        require_name("interface", name, links)
+        self._note(f"link {name} is {'up' if carrier else 'down'}")
+        network.set_link(name, carrier=carrier, kind=links[name].kind)
+
+    def fail_bfd(self, name: str) -> None:
+        """Let the session of a bfd_instance go down."""
+        self._set_session(name, is_up=False)
+
+    def recover_bfd(self, name: str) -> None:
+        self._set_session(name, is_up=True)
+
+    def _set_session(self, name: str, *, is_up: bool) -> None:
+        programs = self.environment.programs
+        require_name("bfd_instance", name, programs.config.bfd_instances)
+        (programs.failed_sessions.discard if is_up else programs.failed_sessions.add)(name)
+        self._note(f"BFD session {name} is {'up' if is_up else 'down'}")
+        if self.host.bfd is not None:
+            with inside(self.host.environment.sandbox):
+                self.host.bfd.update()
+
+    def fail_module(self, name: str) -> None:
+        """Unload a kernel module that the announcer requires."""
+        self._set_module(name, works=False)
+
+    def recover_module(self, name: str) -> None:
+        self._set_module(name, works=True)
+
+    def _set_module(self, name: str, *, works: bool) -> None:
+        programs = self.environment.programs
+        require_name("require_module", name, programs.required_modules())
+        failed = programs.failed_modules
+        (failed.discard if works else failed.add)(name.replace("-", "_"))
+        self._note(f"module {name} is {'loaded' if works else 'unloaded'}")
+        if self.host.modules is not None:
+            self.host.modules.update()
+
+    def path(self, path: str | os.PathLike[str]) -> Path:
+        """Return the file that stands for a path of the configuration."""
+        return self.environment.confinement.path(path)
+
+    def write_file(self, path: str | os.PathLike[str], text: str) -> None:
+        """Write the file that stands for a path of the configuration, such as that of a track_file."""
+        self._note(f"{path} has {text.strip()!r}")
+        write_atomic(str(self.path(path)), text.encode(), mode=0o644)
+
+    def _note(self, text: str) -> None:
+        self.environment.records.add("test", text)

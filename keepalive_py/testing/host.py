@@ -1,0 +1,284 @@
+"""The simulated host: what the daemon gets in place of `daemon.host.Host`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from aiohttp import ClientSession
+
+from keepalive_py.announcer.routing.client import RoutingDaemonClient
+from keepalive_py.bfd.speaker import Report
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.model import Config
+from keepalive_py.config.model import Mail as MailSettings
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.daemon.host import Host
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded
+from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
+from keepalive_py.notify.fifo import Fifo
+from keepalive_py.notify.launcher import ScriptCredentials
+from keepalive_py.notify.mail import MailMessage, SmtpFailed, server_address
+from keepalive_py.notify.scripts import Launch, Running
+from keepalive_py.notify.security import Account
+from keepalive_py.probing import Engine
+from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.system import log
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.worker import OnMessage
+from keepalive_py.testing.backends import Backends
+from keepalive_py.testing.clock import VirtualClock
+from keepalive_py.testing.confinement import Confinement, may_reach_url
+from keepalive_py.testing.interfaces import provide_interfaces
+from keepalive_py.testing.network import MemoryNetwork
+from keepalive_py.testing.programs import Programs, SimulatedLauncher, SimulatedRun
+from keepalive_py.testing.records import Mail, Records
+from keepalive_py.testing.redirection import Redirection
+from keepalive_py.testing.sandbox import Sandbox
+from keepalive_py.testing.stand_ins import ConfinedGateway, RecordedFifo, SimulatedBfd, SimulatedModules
+from keepalive_py.testing.switch import RawSocket, Switch
+from keepalive_py.testing.verdicts import ScriptedProbes, Verdicts
+from keepalive_py.testing.vrrp_process import SimulatedVrrpProcess
+from keepalive_py.vrrp import messages
+
+__all__ = ["InProcessEnvironment", "SimulatedHost", "loaded"]
+
+
+@dataclass
+class InProcessEnvironment:
+    """The state of a simulated node. `clock` None: real time; `verdicts` None: checks use sockets, with
+    `backends`. `number` counts the nodes of a pair from 1."""
+
+    directory: Path
+    dataplane: MemoryDataplane = field(default_factory=MemoryDataplane)
+    network: MemoryNetwork = field(default_factory=MemoryNetwork)
+    clock: VirtualClock | None = None
+    verdicts: Verdicts | None = None
+    backends: Backends | None = None
+    programs: Programs = field(default_factory=Programs)
+    sandbox: Sandbox = field(default_factory=Sandbox)
+    records: Records = field(default_factory=Records)
+    switch: Switch = field(default_factory=Switch)
+    number: int = 1
+
+    def __post_init__(self) -> None:
+        self.sandbox.add_path(self.directory)
+
+    @property
+    def scripts(self) -> list[str]:
+        return self.records.scripts
+
+    @property
+    def confinement(self) -> Confinement:
+        return Confinement(self.sandbox, self.directory, shares_loopback=bool(self.records.node))
+
+
+def loaded(
+    options: Options, known: KnownBlocks | None = None, capture: ConfigSnapshot | None = None
+) -> LoadedConfig:
+    """Load the configuration without script security: check scripts run as the user of the test."""
+    config, capture = read_recorded(options, capture, known or KnownBlocks())
+    return LoadedConfig(
+        config.config,
+        config.diagnostics,
+        files=config.files,
+        watched=config.watched,
+        known=config.known,
+        capture=capture,
+    )
+
+
+class SimulatedHost(Host):
+    """The host for one run of a daemon. It calls the real one only for what is the test's own."""
+
+    def __init__(self, environment: InProcessEnvironment) -> None:
+        self.environment = environment
+        self.bfd: SimulatedBfd | None = None
+        self.modules: SimulatedModules | None = None
+        self.vrrp_process: SimulatedVrrpProcess | None = None
+
+    async def provide(self, config: Config) -> None:
+        """Get what a configuration expects of its host."""
+        environment = self.environment
+        environment.programs.config = config
+        provide_interfaces(environment.network, config, environment.number)
+        if environment.backends is not None:
+            await environment.backends.configure(config, environment.sandbox)
+
+    def on_machine_change(self, kind: str, entry: object) -> None:
+        """Record the addresses that the daemon adds, and their removal."""
+        if isinstance(entry, AddressEntry) and entry.proto:
+            link = self.environment.network.machine.links[entry.ifindex].name
+            event = "address_added" if kind == "address" else "address_removed"
+            self.environment.records.add(event, f"{entry.address} on {link}", address=str(entry.address))
+
+    # Files.
+
+    def load_config(
+        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+    ) -> LoadedConfig:
+        return self.confine(loaded(options, known, capture))
+
+    def confine(self, ready: LoadedConfig) -> LoadedConfig:
+        if ready.config is None:
+            return ready
+        return replace(ready, config=self.environment.confinement.apply(ready.config))
+
+    def find_account(self, user: str, group: str | None) -> Account:
+        return Account(os.geteuid(), os.getegid())
+
+    def open_fifo(self, path: str, owner: Account | None, warn: Callable[[str], None]) -> Fifo:
+        def record(line: str) -> None:
+            self.environment.records.fifo_lines.setdefault(path, []).append(line)
+
+        self.environment.records.fifo_lines.setdefault(path, [])
+        return RecordedFifo(
+            str(self.environment.confinement.path(path)), warn, record, is_moved=not self._owns(path)
+        )
+
+    def _owns(self, path: str) -> bool:
+        return self.environment.sandbox.owns_path(path)
+
+    # Checks and scripts.
+
+    def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
+        environment = self.environment
+        programs, backends, is_inline = (
+            environment.programs,
+            environment.backends,
+            environment.clock is not None,
+        )
+        return Engine(
+            registry=REGISTRY
+            if backends is None
+            else Redirection(backends, programs, environment.sandbox, is_inline=is_inline).registry(),
+            on_error=log.checker_error,
+            clock=asyncio.get_running_loop().time,
+            share=environment.verdicts is None,
+            create_launcher=lambda reactor, resolve: SimulatedLauncher(
+                reactor, programs, lambda command: environment.records.add_command(command)
+            ),
+        )
+
+    def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+        if self.environment.verdicts is None:
+            return super().create_probes(engine, on_verdict)
+        return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)
+
+    def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
+        return self._record_script
+
+    def _record_script(self, script: Script, on_exit: Callable[[], None]) -> Running:
+        records, settings = self.environment.records, self.environment.programs.config.global_defs
+        records.scripts.append(script.command)
+        for command in (script, *script.then):
+            records.add_command(shlex.join(command.argv))
+        fifos = (settings.notify_fifo, settings.lvs_notify_fifo, settings.vrrp_notify_fifo)
+        reads_fifo = any(
+            fifo and fifo.script and script.argv == (*fifo.script.argv, fifo.path) for fifo in fifos
+        )
+        return SimulatedRun(on_exit, None if reads_fifo else 0.0)
+
+    def set_priority(self, priority: int) -> None:
+        """Do nothing: the process is that of the test."""
+
+    # The kernel.
+
+    async def open_dataplane(self, config: Config, options: Options, state: StateDirectory) -> Dataplane:
+        return self.environment.dataplane
+
+    def is_takeover(self) -> bool:
+        return False
+
+    def open_rtnetlink(self) -> MemoryNetwork:
+        return self.environment.network
+
+    def create_module_keeper(self, state: StateDirectory, on_change: Callable[[], None]) -> SimulatedModules:
+        self.modules = SimulatedModules(state, on_change, self.environment.programs.failed_modules)
+        return self.modules
+
+    # Peers.
+
+    async def send_mail(
+        self, settings: MailSettings, message: MailMessage, recipients: Sequence[str] | None
+    ) -> dict[str, SmtpFailed]:
+        self.environment.records.add_mail(
+            Mail(message.subject, message.body, tuple(recipients or settings.to))
+        )
+        server = server_address(settings)
+        if server is not None and self.environment.sandbox.may_reach(*server):
+            return await super().send_mail(settings, message, recipients)
+        return {}
+
+    async def post_webhook(self, session: ClientSession, url: str, body: bytes) -> None:
+        self.environment.records.add_webhook(url, body)
+        if may_reach_url(self.environment.sandbox, url):
+            await super().post_webhook(session, url, body)
+
+    def open_gateway(self, block: Cluster) -> ConfinedGateway:
+        return ConfinedGateway(block, self.environment.sandbox)
+
+    def open_routing_daemon(self, daemon: RoutingDaemon) -> RoutingDaemonClient | None:
+        """Ask only one whose socket is the test's own."""
+        is_own = daemon.place.startswith("/") and self._owns(daemon.place)
+        return super().open_routing_daemon(daemon) if is_own else None
+
+    def open_bfd(self, report: Report, loop: asyncio.AbstractEventLoop) -> SimulatedBfd:
+        self.bfd = SimulatedBfd(report, loop, self.environment.programs.failed_sessions)
+        return self.bfd
+
+    # VRRP.
+
+    def create_vrrp_process(
+        self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]
+    ) -> SimulatedVrrpProcess:
+        environment = self.environment
+        machine, node = environment.network.machine, environment.records.node
+
+        def record(message: object) -> None:
+            self._record_vrrp(message)
+            on_message(message)
+
+        self.vrrp_process = SimulatedVrrpProcess(
+            title, record, on_start, machine,
+            lambda family, kind, protocol: RawSocket(environment.switch, node, machine, protocol),
+        )  # fmt: skip
+        return self.vrrp_process
+
+    def _record_vrrp(self, message: object) -> None:
+        add = self.environment.records.add
+        if isinstance(message, messages.StateChanged):
+            name, state, reason = message.instance, message.state, message.reason
+            detail = f" ({message.detail})" if message.detail else ""
+            add(
+                "vrrp_state",
+                f"{name} is {state}: {reason}{detail}",
+                reason=reason,
+                instance=name,
+                state=state,
+            )
+        elif isinstance(message, messages.PriorityChanged):
+            add(
+                "vrrp_priority",
+                f"{message.instance} has priority {message.priority}",
+                instance=message.instance,
+            )
+        elif isinstance(message, messages.AdvertRefused):
+            add("vrrp_advert_refused", f"{message.instance}: {message.reason}", instance=message.instance)
+
+    def find_offered_masters(self, instances: Iterable[str]) -> tuple[str, ...]:
+        return ()
+
+    def read_command_lines(self) -> list[tuple[str, list[str]]]:
+        return self.environment.programs.command_lines()

@@ -1,0 +1,151 @@
+"""The `Kernel` of a VRRP process, on the model of a host."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Iterable, Sequence
+from ipaddress import ip_address
+from typing import Any, TypeVar
+
+from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressEntry
+from keepalive_py.kernel.interface_table import Changes, DeletedAddress, InterfaceTable, Place, place_of
+from keepalive_py.net import Address
+from keepalive_py.testing.machine import Machine
+from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.kernel import Addresses
+from keepalive_py.vrrp.interface.routing import Route
+from keepalive_py.vrrp.interface.virtual_links import LinkChanges
+from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters
+
+__all__ = ["MachineKernel"]
+
+K = TypeVar("K")
+
+
+class MachineKernel:
+    """`call_soon` has the process handle a notification."""
+
+    has_marks = True
+    obstacle = ""
+
+    def __init__(self, machine: Machine, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        self.machine = machine
+        self.table = InterfaceTable(lambda changes: None)
+        self._call_soon = call_soon
+        self._queue: list[tuple[str, Any]] = []
+        self._on_route_deleted: Callable[[], None] = lambda: None
+
+    async def pause(self) -> None:
+        """Take the time of a request: none."""
+
+    def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
+        self._queue += [("link", link) for link in self.machine.links.values()]
+        self._queue += [("address", entry) for entry in self.machine.addresses.values()]
+        self._read()
+        self.table.on_change, self._on_route_deleted = on_change, on_route_deleted
+        self.machine.notify = self._notify
+        return self.machine.claims
+
+    def close(self) -> None:
+        self.machine.notify = lambda kind, entry: None
+
+    def _notify(self, kind: str, entry: Any) -> None:
+        if kind == "no route":
+            self._call_soon(self._on_route_deleted)
+            return
+        if not self._queue:
+            self._call_soon(self._read)
+        self._queue.append((kind, entry))
+
+    def _read(self) -> None:
+        if not self._queue:
+            return
+        queue, self._queue, changes = self._queue, [], Changes()
+        for kind, entry in queue:
+            if kind.endswith("link"):
+                self.table.apply_link(entry, kind == "link", changes)
+                continue
+            changes.links.add(name := self.table.names[entry.ifindex])
+            if kind == "address":
+                self.table.put_address(entry)
+            elif self.table.drop_address(place_of(entry)):
+                changes.deleted.append(DeletedAddress(name, entry, 0))
+        self.table.on_change(changes)
+
+    async def _change_each(self, change: Callable[[K], int], keys: Iterable[K]) -> dict[K, int]:
+        errors = {}
+        for key in keys:
+            if number := change(key):
+                errors[key] = number
+            await self.pause()
+        return errors
+
+    async def refresh(self) -> None:
+        self._read()
+
+    async def save(self, claims: Claims) -> None:
+        await self.pause()
+        self.machine.claims = claims
+
+    async def change_links(self, changes: LinkChanges) -> dict[str, int]:
+        machine = self.machine
+        created = {
+            link.name: (bytes.fromhex(link.hardware_address.replace(":", "")), base, link.kind)
+            for link, base in changes.created
+        }
+
+        def set_up(name: str) -> int:
+            link = machine.link(name)
+            if link is None:
+                return errno.ENODEV
+            machine.set_link(link.ifindex, flags=IFF_UP)
+            return 0
+
+        await self._change_each(machine.delete_link, [link.ifindex for link in changes.deleted])
+        errors = await self._change_each(lambda name: machine.add_link(name, *created[name]), created)
+        machine.sysctls = changes.sysctls
+        return await self._change_each(set_up, [name for name, _ in changes.set_up]) | errors
+
+    async def write_filters(self, table: str, filters: Filters) -> None:
+        await self.pause()
+        self.machine.filters.pop(table, None)
+        if filters != Filters():
+            self.machine.filters[table] = filters
+
+    def _add(self, place: Place) -> int:
+        return self.machine.add_address(
+            AddressEntry(ip_address(place[1]), place[2], place[0], VRRP_MARK.proto)
+        )
+
+    async def prepare(self, addresses: Addresses) -> None:
+        await self.pause()
+
+    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
+        return await self._change_each(self._add, addresses)
+
+    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+        return await self._change_each(
+            lambda place: self._add(place) or self.machine.delete_address(place), addresses
+        )
+
+    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]:
+        return await self._change_each(self.machine.delete_address, map(place_of, entries))
+
+    async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
+        return await self._change_each(self.machine.add_route, routes)
+
+    async def remove_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
+        return await self._change_each(self.machine.delete_route, routes)
+
+    def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
+        link, packed = self.machine.link(interface), {address.packed for address in addresses}
+        if link is not None and self.machine.is_running(link.ifindex):
+            for place in self.machine.addresses:
+                if place[0] == link.ifindex and place[1] in packed:
+                    self.machine.announced[place] = link.hardware_address
+
+    def configure(self, settings: InterfaceSettings) -> None:
+        """Do nothing: the model has no rates."""
+
+    def cancel_gratuitous(self, owner: str) -> None:
+        """Do nothing: the model has no queue."""

@@ -1,0 +1,196 @@
+"""Two or more daemons on one simulated network, in virtual time."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from pathlib import Path
+
+from keepalive_py.daemon.options import Options
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.verdict import Reason
+from keepalive_py.net import parse_address
+from keepalive_py.testing.backends import BackendChoice, Backends
+from keepalive_py.testing.clock import VirtualClock
+from keepalive_py.testing.daemon import Daemon, create_daemon
+from keepalive_py.testing.events import RecordedEvent, format_events
+from keepalive_py.testing.host import InProcessEnvironment
+from keepalive_py.testing.interfaces import find_segments, provide_interfaces, provide_unicast_addresses
+from keepalive_py.testing.programs import Programs
+from keepalive_py.testing.records import History, Records
+from keepalive_py.testing.sandbox import Sandbox
+from keepalive_py.testing.switch import Switch
+from keepalive_py.testing.verdicts import Verdicts
+
+__all__ = ["Pair", "run_pair"]
+
+ConfigSource = str | os.PathLike[str]
+
+
+class Pair:
+    """The nodes by name: `pair["lb1"]` is a `Daemon`. Created by `run_pair`, or by the fixture
+    `mock_pair`."""
+
+    def __init__(
+        self, nodes: Mapping[str, Daemon], clock: VirtualClock, switch: Switch, history: History
+    ) -> None:
+        self.nodes = nodes
+        self.clock = clock
+        self._switch = switch
+        self._history = history
+
+    def __getitem__(self, name: str) -> Daemon:
+        """Raises LookupError."""
+        if name not in self.nodes:
+            raise LookupError(f"no node {name}; nodes: {', '.join(self.nodes)}")
+        return self.nodes[name]
+
+    def __iter__(self) -> Iterator[Daemon]:
+        return iter(self.nodes.values())
+
+    @property
+    def history(self) -> list[RecordedEvent]:
+        """The events of all nodes, and the actions of the test, in their order."""
+        return self._history.events
+
+    async def advance(self, seconds: float) -> None:
+        await self.clock.advance(seconds)
+
+    def split(self, *sides: str | Collection[str]) -> None:
+        """Let adverts pass only within each side, which is a name or several. The nodes that are not named
+        are one more side. Without arguments each node is alone. Links stay up, and checks go on."""
+        groups = [[side] if isinstance(side, str) else list(side) for side in sides or self.nodes]
+        self._require_nodes(name for group in groups for name in group)
+        self._switch.split(groups)
+        self._history.add("test", f"the network is split: {' | '.join(map(', '.join, groups))}")
+
+    def heal(self) -> None:
+        """End a split."""
+        self._switch.split(())
+        self._history.add("test", "the network heals")
+
+    def fail(self, server: str, reason: Reason | str = Reason.REFUSED, **which: str) -> None:
+        """Let the checks of a real server fail on all nodes."""
+        for node in self:
+            node.fail(server, reason, **which)
+
+    def recover(self, server: str, **which: str) -> None:
+        self.fail(server, "passed", **which)
+
+    async def holders(self, address: str) -> list[str]:
+        """Return the nodes that have a virtual address by VRRP, or announce it by BGP."""
+        await self.clock.settle()
+        return self._holders(address)
+
+    async def expect_holder(
+        self, address: str, *nodes: str, within: float = 0.0, not_before: float = 0.0, lasting: float = 0.0
+    ) -> float:
+        """Advance the time until exactly these nodes hold the address, and return the seconds that it took.
+
+        Raises AssertionError if that takes more than `within` or less than `not_before` seconds, or if it
+        changes in the next `lasting` seconds, which pass too."""
+        __tracebackhide__ = True
+        self._require_nodes(nodes)
+        expected, began = f"{address} on {_listed(nodes)}", self.clock.now
+
+        def is_held() -> bool:
+            return set(self._holders(address)) == set(nodes)
+
+        is_met = await self.clock.advance_until(is_held, within)
+        seconds = round(self.clock.now - began, 6)
+        if not is_met:
+            limit = f" within {within:g} s" if within else ""
+            self._fail(f"expected {expected}{limit}, but it is on {_listed(self._holders(address))}")
+        if seconds < not_before:
+            self._fail(f"expected {expected} not before {not_before:g} s, but it took {seconds:.3f} s")
+        if lasting and await self.clock.advance_until(lambda: not is_held(), lasting):
+            change = (
+                f"after {self.clock.now - began - seconds:.3f} s it is on {_listed(self._holders(address))}"
+            )
+            self._fail(f"expected {expected} for {lasting:g} s, but {change}")
+        return seconds
+
+    def _holders(self, text: str) -> list[str]:
+        address = parse_address(text)
+        if not any(node.has_virtual_address(address) for node in self) and not any(
+            event.address == str(address) for event in self.history
+        ):
+            raise LookupError(f"{text} is no virtual address of VRRP or BGP on any node")
+        return [name for name, node in self.nodes.items() if node.holds(address)]
+
+    def _require_nodes(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.__getitem__(name)
+
+    def _fail(self, text: str) -> None:
+        __tracebackhide__ = True
+        raise AssertionError(f"{text}\n{format_events(self.history)}")
+
+
+def _listed(names: Collection[str]) -> str:
+    return " and ".join(names) or "no node"
+
+
+@contextlib.asynccontextmanager
+async def run_pair(
+    config: ConfigSource | Mapping[str, ConfigSource],
+    *names: str,
+    clock: VirtualClock | None = None,
+    directory: Path | None = None,
+    options: Options | None = None,
+    strict: bool = True,
+    start: bool = True,
+    backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
+    run_scripts: bool = False,
+    reach: Iterable[str | os.PathLike[str]] = (),
+) -> AsyncIterator[Pair]:
+    """Run nodes until the end of the block: one for each name with the same `config`, or one for each entry
+    of a mapping. The name of a node is what its `@id` lines are compared with.
+
+    With `start` False the test starts the nodes. With `backends` their checks are real. `clock` None: a new
+    one. The other arguments are those of `run_daemon`."""
+    sources = dict(config) if isinstance(config, Mapping) else dict.fromkeys(names, config)
+    if len(sources) < 2 or not all(sources) or (isinstance(config, Mapping) and names):
+        raise ValueError("a pair needs a configuration and two or more names, or a configuration by name")
+    async with contextlib.AsyncExitStack() as stack:
+        directory = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-")))
+        clock = clock or stack.enter_context(contextlib.closing(VirtualClock()))
+        played = None if backends is None else Backends(backends)
+        if played is not None:
+            stack.push_async_callback(lambda: clock.run(played.aclose()))
+        history, switch, sandbox, nodes = History(), Switch(), Sandbox(reach), dict[str, Daemon]()
+        for number, (name, source) in enumerate(sources.items(), 1):
+            (directory / name).mkdir(exist_ok=True)
+            environment = InProcessEnvironment(
+                directory / name, clock=clock, verdicts=Verdicts() if played is None else None,
+                backends=played, programs=Programs(runs_checks=run_scripts), sandbox=sandbox.renewed(),
+                records=Records(history, name), switch=switch, number=number,
+            )  # fmt: skip
+            nodes[name] = create_daemon(source, environment, _options_of(name, options), strict=strict)
+            stack.push_async_callback(nodes[name].close)
+        _connect(nodes, switch)
+        if played is not None:
+            played.check_names([node.environment.programs.config for node in nodes.values()])
+        for node in nodes.values() if start else ():
+            await node.start()
+        yield Pair(nodes, clock, switch, history)
+
+
+def _options_of(name: str, options: Options | None) -> Options:
+    """Give a node a state directory and a control socket of its own, if the test wants them."""
+    options = replace(options or Options(), config_id=name)
+    if options.state_directory:
+        options = replace(options, state_directory=f"{options.state_directory}/{name}")
+    if options.control and options.control != "none":
+        options = replace(options, control=f"{options.control}.{name}")
+    return options
+
+
+def _connect(nodes: Mapping[str, Daemon], switch: Switch) -> None:
+    configs = {name: node.environment.programs.config for name, node in nodes.items()}
+    switch.segments = find_segments(configs)
+    provide_unicast_addresses({name: node.network for name, node in nodes.items()}, configs)
+    for name, node in nodes.items():
+        provide_interfaces(node.network, configs[name], node.environment.number)

@@ -1,0 +1,134 @@
+"""The programs of a simulated node: scripts that do not run, and processes that do not exist."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+from collections.abc import Callable, Collection
+from typing import cast
+
+from keepalive_py.checkers.operations import Exit
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.model import Config
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.probing.children import Launcher, OnExit, Started
+from keepalive_py.probing.reactor import Reactor
+from keepalive_py.system.subprocesses import Process
+from keepalive_py.testing.sandbox import inside
+from keepalive_py.vrrp.trackers.processes import NAME_LENGTH
+
+__all__ = ["Programs", "SimulatedLauncher", "SimulatedRun", "require_name"]
+
+
+class Programs:
+    """What the test has decided about them. All works until it says otherwise.
+
+    `statuses`: the exit status by the name of a vrrp_script; None: it hangs. `runs_checks`: MISC_CHECK is
+    real.
+    """
+
+    def __init__(self, *, runs_checks: bool = True) -> None:
+        self.config = Config()
+        self.statuses: dict[str, int | None] = {}
+        self.dead_processes: set[str] = set()
+        self.failed_sessions: set[str] = set()
+        self.failed_modules: set[str] = set()
+        self._runs_checks = runs_checks
+        self._allowed: dict[int, Script] = {}
+
+    def allow(self, script: Script) -> bool:
+        """Let the script of a check run, if checks do. An equal script of another keyword still does not."""
+        if self._runs_checks:
+            self._allowed[id(script)] = script
+        return self._runs_checks
+
+    def is_allowed(self, script: Script) -> bool:
+        return id(script) in self._allowed
+
+    def tracked_as(self, script: Script) -> str | None:
+        """Return the name of the vrrp_script."""
+        scripts = self.config.vrrp_scripts
+        exact = (name for name, block in scripts.items() if block.script is script)
+        equal = (name for name, block in scripts.items() if block.script == script)  # from before a reload
+        return next(exact, None) or next(equal, None)
+
+    def process_names(self, name: str) -> set[str]:
+        """Return the processes that have this name or this vrrp_track_process. Raises LookupError."""
+        trackers = self.config.vrrp_processes
+        names = {
+            tracker.process
+            for block, tracker in trackers.items()
+            if name in (block, tracker.process, os.path.basename(tracker.process.partition(" ")[0]))
+        }
+        if not names:
+            require_name("vrrp_track_process", name, trackers)
+        return names
+
+    def required_modules(self) -> list[str]:
+        blocks = cast("tuple[BgpAnnouncer, ...]", self.config.extensions.get("bgp_announcer", ()))
+        return [name for block in blocks for name in block.modules]
+
+    def command_lines(self) -> list[tuple[str, list[str]]]:
+        """Return as many processes of each kind as their quorum asks for."""
+        counts: dict[str, int] = {}
+        for tracker in self.config.vrrp_processes.values():
+            if tracker.process.strip() and tracker.process not in self.dead_processes:
+                counts[tracker.process] = max(counts.get(tracker.process, 0), tracker.quorum)
+        return [
+            (os.path.basename(command.split()[0])[:NAME_LENGTH], command.split())
+            for command, count in counts.items()
+            for _ in range(count)
+        ]
+
+
+def require_name(kind: str, name: str, known: Collection[str]) -> None:
+    """Raises LookupError."""
+    if name not in known:
+        raise LookupError(f"no {kind} {name}; the configuration has: {', '.join(known) or 'none'}")
+
+
+class SimulatedRun:
+    """A script that ends after `seconds`, or None: when it is killed."""
+
+    def __init__(self, on_exit: Callable[[], None], seconds: float | None = 0.0) -> None:
+        self._on_exit: Callable[[], None] | None = on_exit
+        loop = asyncio.get_running_loop()
+        if seconds is not None:
+            loop.call_later(seconds, self._end)
+
+    def _end(self) -> None:
+        on_exit, self._on_exit = self._on_exit, None
+        if on_exit is not None:
+            on_exit()
+
+    def cancel(self) -> None:
+        self._on_exit = None
+
+    def kill(self, number: signal.Signals) -> None:
+        asyncio.get_running_loop().call_soon(self._end)
+
+
+class SimulatedLauncher(Launcher):
+    """Runs only what `programs` allows. `record` gets the commands that are no vrrp_script."""
+
+    def __init__(self, reactor: Reactor, programs: Programs, record: Callable[[str], None]) -> None:
+        super().__init__(reactor)
+        self._programs = programs
+        self._record = record
+
+    def launch(self, script: Script, timeout: float, on_exit: OnExit) -> Started:
+        if self._programs.is_allowed(script):
+            return super().launch(script, timeout, on_exit)
+        name = self._programs.tracked_as(script)
+        if name is None:
+            self._record(shlex.join(script.argv))
+        status = self._programs.statuses.get(name or "", 0)
+        if status is None:
+            return SimulatedRun(lambda: on_exit(Exit(signal=signal.SIGTERM, timed_out=True)), timeout)
+        return SimulatedRun(lambda: on_exit(Exit(status=status)))
+
+    def _start(self, script: Script) -> Process:
+        with inside(None):
+            return super()._start(script)

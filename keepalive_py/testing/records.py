@@ -1,0 +1,75 @@
+"""What a simulated node has done, or would have done to its host."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.events import Event
+from keepalive_py.testing.events import RecordedEvent, recorded_event
+
+__all__ = ["History", "Mail", "Records", "WebhookCall"]
+
+
+@dataclass(frozen=True, slots=True)
+class Mail:
+    subject: str
+    body: str
+    recipients: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class WebhookCall:
+    """One request. `events` are those of its body."""
+
+    url: str
+    events: tuple[Mapping[str, Any], ...]
+
+
+class History:
+    """The events of one node, or of all nodes of a pair, in their order."""
+
+    def __init__(self) -> None:
+        self.events: list[RecordedEvent] = []
+        self._clock = asyncio.get_running_loop().time
+        self.start_time = self._clock()
+
+    def add(self, kind: str, text: str, *, reason: str = "", **fields: str) -> None:
+        at = round(self._clock() - self.start_time, 6)
+        self.events.append(RecordedEvent(at, kind, reason, "", text=text, **fields))
+
+
+class Records:
+    """See `Daemon` for the lists. `node` is the name of the node in a pair."""
+
+    def __init__(self, history: History | None = None, node: str = "") -> None:
+        self.history = history or History()
+        self.node = node
+        self.events: list[RecordedEvent] = []
+        self.scripts: list[str] = []
+        self.commands: list[str] = []
+        self.mails: list[Mail] = []
+        self.webhooks: list[WebhookCall] = []
+        self.fifo_lines: dict[str, list[str]] = {}
+
+    def add(self, kind: str, text: str, **fields: str) -> None:
+        self.history.add(kind, text, node=self.node, **fields)
+
+    def add_events(self, events: Iterable[Event]) -> None:
+        recorded = [recorded_event(event, self.history.start_time, self.node) for event in events]
+        self.events += recorded
+        self.history.events += recorded
+
+    def add_command(self, command: str) -> None:
+        self.commands.append(command)
+        self.add("command", command)
+
+    def add_webhook(self, url: str, body: bytes) -> None:
+        self.webhooks.append(WebhookCall(url, tuple(json.loads(body)["events"])))
+
+    def add_mail(self, mail: Mail) -> None:
+        self.mails.append(mail)
+        self.add("mail", mail.subject)

@@ -1,0 +1,132 @@
+"""Real checks whose operations go to the backends of the test.
+
+A checker is a generator of operations, so it is enough to translate those. The checker itself still sees the
+address of the configuration, and sends it in its Host header.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import Any, Final
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers import operations as op
+from keepalive_py.checkers.operations import ANYWHERE, Checker, Operation, Probe
+from keepalive_py.checkers.toa import ToaCheck
+from keepalive_py.checkers.web.http import HttpCheckConfig
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.verdict import Verdict
+from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.testing.backends import Backend, Backends
+from keepalive_py.testing.programs import Programs
+from keepalive_py.testing.sandbox import Sandbox
+from keepalive_py.testing.servers import Server
+
+__all__ = ["Redirection"]
+
+Steps = Generator[Operation, Any, Any]
+RAW_OPERATIONS: Final = (op.SendSyn, op.Ping, op.RequestWithTcpOption)
+TOA_CLIENTS: Final = {4: parse_address("198.18.0.1"), 6: parse_address("2001:db8::1")}
+
+
+class Redirection:
+    """With `is_inline`, long searches run without a thread."""
+
+    def __init__(self, backends: Backends, programs: Programs, sandbox: Sandbox, *, is_inline: bool) -> None:
+        self._backends = backends
+        self._programs = programs
+        self._sandbox = sandbox
+        self._is_inline = is_inline
+
+    def registry(self) -> dict[str, Checker]:
+        return {
+            kind: replace(checker, probe=partial(self._probe, checker), memory=lambda check: {})
+            for kind, checker in REGISTRY.items()
+            if checker.probe is not None
+        }
+
+    def _probe(self, checker: Checker, check: CheckConfig, memories: dict[bool, tuple[Any, ...]]) -> Probe:
+        """`memories` has the arguments of the checker, with and without conditions on the content."""
+        assert checker.probe is not None
+        backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
+        has_content = backend is None or backend.has_content
+        if has_content not in memories:
+            adapted = check if backend is None else _adapt(check, backend)
+            memories[has_content] = (
+                (adapted,) if checker.memory is None else (adapted, checker.memory(adapted))
+            )
+        arguments = memories[has_content]
+        probe = checker.probe(*arguments)
+        try:
+            operation = next(probe)
+            while True:
+                try:
+                    result = yield from self._perform(operation, arguments[0], backend)
+                except Exception as error:  # the checker decides what it means
+                    operation = probe.throw(error)
+                else:
+                    operation = probe.send(result)
+        except StopIteration as stop:
+            verdict: Verdict = stop.value
+            return verdict
+        finally:
+            probe.close()
+
+    def _perform(self, operation: Operation, check: CheckConfig, backend: Backend | None) -> Steps:
+        if isinstance(operation, op.Calculate) and self._is_inline:
+            return operation.function()
+        if isinstance(operation, op.Run) and not self._programs.allow(operation.script):
+            return op.Exit(status=0)
+        if backend is not None:
+            return (yield from _perform_at(backend, self._backends.blackhole, operation, check))
+        if isinstance(check, NetworkCheckConfig):
+            self._allow(operation, check)
+        return (yield operation)
+
+    def _allow(self, operation: Operation, check: NetworkCheckConfig) -> None:
+        """Open the sandbox for a check of loopback, or of an address that the test has named."""
+        host = str(check.target.address)
+        if check.target.address.is_loopback or self._sandbox.is_named(host, None):
+            self._sandbox.allow_check(host, check.target.port)
+            self._sandbox.allow_check(host, 0)  # as raw sockets name it
+            self._sandbox.allows_raw_sockets |= isinstance(operation, RAW_OPERATIONS)
+        if check.bindto is not None:
+            for port in (0, check.bind_port):
+                self._sandbox.allow_check(str(check.bindto), port)
+
+
+def _adapt(check: Any, backend: Backend) -> Any:
+    """Leave out of a check what its backend cannot know."""
+    if backend.is_ours and getattr(check, "proxy_protocol", None):
+        check = replace(check, proxy_protocol=None)
+    if isinstance(check, HttpCheckConfig) and not backend.has_content:
+        return replace(check, urls=tuple(replace(url, digest=None, regex=None) for url in check.urls))
+    if isinstance(check, ToaCheck) and check.client is None:
+        return replace(check, client=TOA_CLIENTS[check.target.address.version], layout="")
+    return check
+
+
+def _perform_at(
+    backend: Backend, blackhole: Server | None, operation: Operation, check: CheckConfig
+) -> Steps:
+    server = blackhole if blackhole and backend.server.behaviour == "blackhole" else backend.server
+    target = Endpoint(parse_address(server.address), server.port)
+    if isinstance(operation, op.Connect | op.OpenDatagram):
+        return (yield replace(operation, target=target, source=ANYWHERE))
+    if isinstance(operation, op.SendSyn):
+        return (yield op.Connect(target, operation.timeout))
+    if isinstance(operation, op.Ping):
+        if server.behaviour == "blackhole":
+            yield op.Connect(target, operation.timeout)
+        return 0.0
+    if isinstance(operation, op.StartTls) and backend.is_ours:
+        return None
+    if isinstance(operation, op.RequestWithTcpOption):
+        assert isinstance(check, ToaCheck)
+        yield op.Connect(target, operation.timeout, data=operation.request)
+        reply: bytes = yield op.Receive(operation.limit)
+        # Loopback has no module that reads the option, so a page that works counts as showing the client.
+        return reply + f" {check.client}".encode() if reply[9:10] == b"2" else reply
+    return (yield operation)

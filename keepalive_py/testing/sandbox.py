@@ -1,0 +1,300 @@
+"""What a daemon under test may touch, and an audit hook (PEP 578) that refuses the rest.
+
+The simulated host gives the daemon no reason to go further. The hook is for the feature that goes past it:
+the call fails with EACCES before it has an effect, and the test fails. It catches mistakes, and is no defence
+against hostile code.
+
+Tasks, timers and the calls in the threads of the loop inherit the sandbox, which is a context variable. A
+test of the project lists the modules that start threads of their own, or make calls that Python does not
+audit.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import errno
+import functools
+import os
+import re
+import socket
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from keepalive_py.daemon.reload import rendering
+from keepalive_py.net import Address
+from keepalive_py.system import atomic_write
+
+__all__ = ["Sandbox", "current_sandbox", "inside", "is_loopback"]
+
+# The names that pytest and `tempfile` give to what they create in the directory for temporary files.
+TEMPORARY_NAME: Final = re.compile(r"pytest-of-.*|tmp[a-z0-9_]{8}.*|.*[-_.][a-z0-9_]{8}")
+WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+SOCKET_TYPE_MASK: Final = 0xF
+IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
+PLAIN_PROTOCOLS: Final = (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)
+FROM_DESCRIPTOR: Final = -1  # as family of a socket, and as `dir_fd`: none
+
+_current: Final[ContextVar[Sandbox | None]] = ContextVar("sandbox", default=None)
+
+
+class Sandbox:
+    """`reach` has what the test names beyond its own: addresses, networks, HOST:PORT, URLs and paths. Raises
+    ValueError for another text.
+
+    `refusals` lists what the hook has refused. `is_dead`: the node has lost its power, and touches nothing.
+    """
+
+    def __init__(self, reach: Iterable[str | os.PathLike[str]] = ()) -> None:
+        self.refusals: list[str] = []
+        self.is_dead = False
+        self.allows_raw_sockets = False
+        self._paths: list[Path] = []
+        self._networks: list[IPv4Network | IPv6Network] = []
+        self._endpoints: set[tuple[str, int | None]] = set()
+        self._checked: set[tuple[str, int]] = set()
+        for name in reach:
+            if isinstance(name, os.PathLike) or name.startswith("/"):
+                self.add_path(name)
+            else:
+                self._add_address(name)
+
+    def add_path(self, path: str | os.PathLike[str]) -> None:
+        """Count a file, or all below a directory, as the test's own."""
+        self._paths.append(Path(os.path.realpath(path)))
+
+    def renewed(self) -> Sandbox:
+        """Return one with the same limits and the same list of refusals, for the next run of the daemon."""
+        sandbox = copy.copy(self)
+        sandbox.is_dead = False
+        return sandbox
+
+    def _add_address(self, name: str) -> None:
+        with contextlib.suppress(ValueError):
+            self._networks.append(ip_network(name, strict=False))
+            return
+        try:
+            parts = urlsplit(name if "//" in name else f"//{name}")
+            answers = socket.getaddrinfo(parts.hostname or "", parts.port)
+        except (OSError, ValueError) as error:
+            raise ValueError(
+                f"reach: {name!r} is no address, network, host or absolute path: {error}"
+            ) from None
+        hosts = (parts.hostname, *(answer[4][0] for answer in answers))
+        self._endpoints.update((str(host), parts.port) for host in hosts)
+
+    def owns_path(self, path: str | os.PathLike[str]) -> bool:
+        """Tell whether a path is named, or is in a temporary directory such as tests create."""
+        real = Path(os.path.realpath(path))
+        return any(real.is_relative_to(root) for root in self._paths) or _is_temporary(real)
+
+    def is_named(self, host: str, port: int | None) -> bool:
+        """`port` None: any."""
+        if any(host == name and (port is None or number in (port, None)) for name, number in self._endpoints):
+            return True
+        addresses = _addresses_of(host)
+        return any(address in network for address in addresses for network in self._networks)
+
+    def may_reach(self, host: str, port: int) -> bool:
+        """Tell whether a peer is named, or is a listener of this process."""
+        return not self.is_dead and (self.is_named(host, port) or _is_own_listener(host, port))
+
+    def allow_check(self, host: str, port: int) -> None:
+        """Let the hook pass the packets of a check."""
+        self._checked.add((host, port))
+
+    def allows_packets(self, host: str, port: int) -> bool:
+        return not self.is_dead and ((host, port) in self._checked or self.may_reach(host, port))
+
+
+def current_sandbox() -> Sandbox | None:
+    return _current.get()
+
+
+@contextlib.contextmanager
+def inside(sandbox: Sandbox | None) -> Iterator[None]:
+    """Run the body, and all that it starts, in a sandbox. None: in none, as the test itself."""
+    if sandbox is not None:
+        _install_hook()
+    token = _current.set(sandbox)
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+def is_loopback(host: str) -> bool:
+    return any(address.is_loopback for address in _addresses_of(host))
+
+
+def _addresses_of(host: str) -> list[Address]:
+    """Return the addresses that are known without a name server."""
+    try:
+        return [ip_address(name) for name in (("127.0.0.1", "::1") if host == "localhost" else (host,))]
+    except ValueError:
+        return []
+
+
+def _is_temporary(path: Path) -> bool:
+    try:
+        base = Path(tempfile.gettempdir()).resolve()
+        name = path.relative_to(base).parts[0]
+        status = (base / name).stat()
+    except (ValueError, IndexError, OSError):
+        return False
+    is_private = status.st_uid == os.geteuid() and not status.st_mode & 0o077
+    return is_private and bool(TEMPORARY_NAME.fullmatch(name))
+
+
+def _is_own_listener(host: str, port: int) -> bool:
+    names = {str(address) for address in _addresses_of(host)}
+    if is_loopback(host):
+        names |= {"0.0.0.0", "::"}
+    with inside(None):
+        addresses = filter(None, map(_bound_address, os.listdir("/proc/self/fd")))
+        return port != 0 and any(address[0] in names and address[1] == port for address in addresses)
+
+
+def _bound_address(descriptor: str) -> Any:
+    """Return the address of an IP socket without a peer, or None."""
+    try:
+        channel = socket.socket(fileno=int(descriptor))
+    except OSError:
+        return None
+    try:
+        with contextlib.suppress(OSError):
+            channel.getpeername()
+            return None
+        return channel.getsockname() if channel.family in IP_FAMILIES else None
+    except OSError:  # another thread has closed it
+        return None
+    finally:
+        channel.detach()
+
+
+# The hook. Each rule gets the arguments of its event, and returns what is forbidden about it, or "".
+
+
+def _check_path(sandbox: Sandbox, path: Any, directory: int = FROM_DESCRIPTOR) -> str:
+    if isinstance(path, int):  # the rule for `open` has seen it
+        return ""
+    name = os.fsdecode(path)
+    if directory != FROM_DESCRIPTOR:
+        name = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), name)
+    if name == os.devnull or "__pycache__" in Path(name).parts:
+        return ""
+    return "" if sandbox.owns_path(name) and not sandbox.is_dead else f"change {name}"
+
+
+def _check_open(sandbox: Sandbox, path: Any, mode: str | None, flags: int) -> str:
+    if not flags & WRITE_FLAGS or isinstance(path, int):
+        return ""
+    if mode is None and not os.path.isabs(path):  # a name in a directory that `atomic_write` has reported
+        return ""
+    return _check_path(sandbox, path)
+
+
+def _check_mkdir(sandbox: Sandbox, path: Any, mode: int, directory: int) -> str:
+    return (
+        "" if directory == FROM_DESCRIPTOR and os.path.isdir(path) else _check_path(sandbox, path, directory)
+    )
+
+
+def _check_rename(sandbox: Sandbox, old: Any, new: Any, old_directory: int, new_directory: int) -> str:
+    return _check_path(sandbox, old, old_directory) or _check_path(sandbox, new, new_directory)
+
+
+def _check_socket(sandbox: Sandbox, _: object, family: int, kind: int, protocol: int) -> str:
+    is_plain = kind & SOCKET_TYPE_MASK != socket.SOCK_RAW and protocol in PLAIN_PROTOCOLS
+    if family in (FROM_DESCRIPTOR, socket.AF_UNIX):
+        return ""
+    if family in IP_FAMILIES and (is_plain or sandbox.allows_raw_sockets):
+        return ""
+    return f"open a socket of family {family} and protocol {protocol}"
+
+
+def _check_peer(sandbox: Sandbox, _: object, address: Any) -> str:
+    if isinstance(address, tuple):
+        return "" if sandbox.allows_packets(*address[:2]) else f"send to {address[0]} port {address[1]}"
+    return "" if address is None or _is_own_socket_file(sandbox, address) else f"connect to {address!r}"
+
+
+def _check_bind(sandbox: Sandbox, _: object, address: Any) -> str:
+    if isinstance(address, tuple):
+        is_allowed = is_loopback(address[0]) or sandbox.allows_packets(*address[:2])
+        return "" if is_allowed else f"listen on {address[0]} port {address[1]}"
+    return "" if _is_own_socket_file(sandbox, address) else f"listen on {address!r}"
+
+
+def _is_own_socket_file(sandbox: Sandbox, address: Any) -> bool:
+    name = os.fsdecode(address)
+    return "\0" not in name and sandbox.owns_path(name)
+
+
+def _check_lookup(sandbox: Sandbox, host: Any, *_: object) -> str:
+    name = os.fsdecode(host or "localhost")
+    return "" if _addresses_of(name) or sandbox.is_named(name, None) else f"look up {name}"
+
+
+def _check_program(sandbox: Sandbox, program: Any, arguments: Any, *_: object) -> str:
+    """Allow the child that renders a template: it is a part of the reading of a configuration."""
+    return "" if program == sys.executable and rendering.CHILD in arguments else f"run {program!s}"
+
+
+RULES: Final[dict[str, Callable[..., str]]] = {
+    "open": _check_open,
+    atomic_write.AUDIT_EVENT: _check_path,
+    "os.mkdir": _check_mkdir,
+    **dict.fromkeys(("os.rename", "os.link"), _check_rename),
+    **dict.fromkeys(
+        ("os.remove", "os.rmdir", "os.chmod", "os.chown", "os.utime"),
+        lambda sandbox, path, *rest: _check_path(sandbox, path, rest[-1]),
+    ),
+    **dict.fromkeys(
+        ("os.truncate", "os.setxattr", "os.removexattr"), lambda sandbox, path, *_: _check_path(sandbox, path)
+    ),
+    "os.symlink": lambda sandbox, target, path, directory: _check_path(sandbox, path, directory),
+    "socket.__new__": _check_socket,
+    "socket.bind": _check_bind,
+    **dict.fromkeys(("socket.connect", "socket.sendto", "socket.sendmsg"), _check_peer),
+    **dict.fromkeys(("socket.getaddrinfo", "socket.gethostbyname"), _check_lookup),
+    **dict.fromkeys(("socket.gethostbyaddr", "socket.getnameinfo"), lambda _, host: f"look up {host}"),
+    "subprocess.Popen": _check_program,
+    **dict.fromkeys(("os.exec", "os.posix_spawn", "os.system"), lambda _, program, *rest: f"run {program!s}"),
+    **dict.fromkeys(("os.fork", "os.forkpty"), lambda _: "fork"),
+    **dict.fromkeys(
+        ("os.kill", "os.killpg"), lambda _, pid, number: "" if _is_child(pid) else f"signal {pid}"
+    ),
+    "socket.sethostname": lambda *_: "set the host name",
+}
+
+
+def _is_child(pid: int) -> bool:
+    try:
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except OSError:
+        return False
+    return True
+
+
+def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    rule = RULES.get(event)
+    if rule is None or (sandbox := current_sandbox()) is None:
+        return
+    with inside(None):
+        action = rule(sandbox, *arguments)
+    if action:
+        if not sandbox.is_dead:
+            sandbox.refusals.append(action)
+        raise PermissionError(errno.EACCES, f"the test kit does not let the daemon {action}")
+
+
+@functools.cache
+def _install_hook() -> None:
+    sys.addaudithook(_on_event)

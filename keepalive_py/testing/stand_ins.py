@@ -1,0 +1,106 @@
+"""What the simulated host has in place of FIFOs, BFD peers, kernel modules and etcd."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+
+from keepalive_py.bfd.speaker import Report
+from keepalive_py.bfd.thread import SpeakerThread
+from keepalive_py.checkers.bfd import bfd_verdict
+from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.cluster.gateway import EtcdError, Gateway, Json
+from keepalive_py.config.blocks.bfd_instance import BfdInstance
+from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.config.model import Config
+from keepalive_py.health.eligibility import Tristate
+from keepalive_py.health.verdict import Verdict
+from keepalive_py.notify.fifo import Fifo
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.testing.confinement import may_reach_url
+from keepalive_py.testing.sandbox import Sandbox
+
+__all__ = ["ConfinedGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"]
+
+
+class RecordedFifo(Fifo):
+    """With `is_moved` the path is not the configured one. No reader knows it, so lines are only recorded."""
+
+    def __init__(
+        self, path: str, warn: Callable[[str], None], record: Callable[[str], None], *, is_moved: bool
+    ) -> None:
+        super().__init__(path, None, warn)
+        self._record = record
+        self._is_moved = is_moved
+
+    def write(self, line: str) -> None:
+        self._record(line.removesuffix("\n"))
+        if not self._is_moved:
+            super().write(line)
+
+
+class SimulatedBfd(SpeakerThread):
+    """Sessions that are up at once, unless they are in `failed`. There is no thread, and there are no
+    packets."""
+
+    def __init__(self, report: Report, home: asyncio.AbstractEventLoop, failed: Collection[str]) -> None:
+        super().__init__(report, home)
+        self._failed = failed
+        self._verdicts: dict[str, Verdict | None] = {}
+
+    def apply(self, instances: Mapping[str, BfdInstance]) -> None:
+        self._verdicts = {name: self._verdicts.get(name) for name in instances}
+        self._home.call_soon(self.update)
+
+    def update(self) -> None:
+        """Report the sessions that have changed."""
+        for name, known in self._verdicts.items():
+            is_up = name not in self._failed
+            verdict = bfd_verdict(is_up, "" if is_up else "set to fail")
+            if verdict != known:
+                self._verdicts[name] = verdict
+                self._report(name, verdict)
+
+    def verdict(self, name: str) -> Verdict | None:
+        return self._verdicts.get(name)
+
+    def close(self, successor: socket.socket | None = None) -> None:
+        self._verdicts = {}
+
+
+class SimulatedModules(ModuleKeeper):
+    """Every module works, unless it is in `failed`. None is loaded."""
+
+    def __init__(self, state: StateDirectory, on_change: Callable[[], None], failed: Collection[str]) -> None:
+        super().__init__(state, on_change)
+        self._failed = failed
+
+    async def configure(self, config: Config) -> None:
+        """Load nothing."""
+
+    def standing(self, name: str) -> Tristate:
+        return Tristate.NO if name in self._failed else Tristate.YES
+
+    def update(self) -> None:
+        self._on_change()
+
+
+class ConfinedGateway(Gateway):
+    """A member of etcd that the test has not named does not answer."""
+
+    def __init__(self, block: Cluster, sandbox: Sandbox) -> None:
+        super().__init__(block)
+        self._sandbox = sandbox
+
+    async def _call(self, endpoint: str, method: str, body: Json) -> Json:
+        self._require(endpoint)
+        return await super()._call(endpoint, method, body)
+
+    def stream(self, method: str, body: Json) -> AsyncIterator[Json]:
+        self._require(self.endpoint)
+        return super().stream(method, body)
+
+    def _require(self, endpoint: str) -> None:
+        if not may_reach_url(self._sandbox, endpoint):
+            raise EtcdError(f"{endpoint}: outside of the test; name it in `reach`")

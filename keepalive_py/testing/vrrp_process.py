@@ -1,0 +1,78 @@
+"""The VRRP process of a simulated node: its real core, in the event loop of the test."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from collections.abc import Callable
+
+from keepalive_py.system import log
+from keepalive_py.system.worker import OnMessage, WorkerProcess
+from keepalive_py.testing.kernel import MachineKernel
+from keepalive_py.testing.machine import Machine
+from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.adverts.sockets import OpenSocket
+from keepalive_py.vrrp.core import VrrpCore
+
+__all__ = ["SimulatedVrrpProcess"]
+
+
+class SimulatedVrrpProcess(WorkerProcess):
+    """Messages arrive in the next turn of the loop, and in their order. It has no pid, and never hangs."""
+
+    def __init__(
+        self, title: str, on_message: OnMessage, on_start: Callable[[], None], machine: Machine,
+        open_socket: OpenSocket,
+    ) -> None:  # fmt: skip
+        super().__init__(title, "", on_message, on_start)
+        self._machine = machine
+        self._open_socket = open_socket
+        self._inbox: asyncio.Queue[object] = asyncio.Queue()
+        self._core: VrrpCore | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def states(self) -> dict[str, str]:
+        """Return the state of each instance."""
+        ports = {} if self._core is None else self._core.speaker.ports
+        return {name: port.router.state.name for name, port in ports.items()}
+
+    async def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._serve(), name=self.title)
+        self.on_start()
+
+    def send(self, message: object) -> None:
+        self._inbox.put_nowait(message)
+
+    @property
+    def is_connected(self) -> bool:
+        return self._task is not None
+
+    async def stop(self) -> None:
+        self.is_stopping = True
+        task, self._task = self._task, None
+        if task is not None:
+            await task
+
+    async def _serve(self) -> None:
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+
+        def send(message: object) -> None:
+            loop.call_soon(self._pass_on, message)
+
+        # The test changes the machine from outside of the daemon's sandbox.
+        kernel = MachineKernel(self._machine, lambda function: loop.call_soon(function, context=context))
+        core = self._core = VrrpCore(send, kernel, self._open_socket)
+        while not isinstance(message := await self._inbox.get(), messages.Stop):
+            with log.guard(self.title):
+                core.handle(message)
+        await core.close(keep=message.keep)
+        # What the end of a process does: with `keep` the routers still run, and no peer may hear of their
+        # stop.
+        core.send = lambda message: None
+        core.speaker.adverts.open_sockets(())
+        core.speaker.stop()
+        send(messages.Stopped())
+
+    def _pass_on(self, message: object) -> None:
+        with log.guard("a message between processes"):
+            self.on_message(message)
