@@ -95,6 +95,9 @@ class StartServer(Protocol):
     def __call__(self, kind: str = "tcp", **options: Any) -> Awaitable[Server]: ...
 
 
+Start, MakeServer = StartDaemon, StartServer  # their names in the first release
+
+
 def new_directory(parent: Path, name: str) -> Path:
     paths = (parent / f"{name}-{number}" for number in itertools.count(1))
     path = next(path for path in paths if not path.exists())

@@ -33,7 +33,7 @@ TOLERANCE = 0.5  # s, half an advert interval: real processes start, wake and ru
 # An action just before an advert or a run of a script has its effect one interval earlier than just after it.
 SHIFTS = (0.0, -0.1, 0.1, -0.25, 0.25)  # s
 POLL_INTERVAL = 0.005  # s
-PROCESS = "vrrp_track_process web {\n process DIRECTORY/web 600\n}\n"
+PROCESS = 'vrrp_track_process web {\n process "DIRECTORY/web 600"\n}\n'
 
 
 def split(pair, steps):
