@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
@@ -128,8 +128,13 @@ class MachineKernel:
             lambda place: self._add(place) or self.machine.delete_address(place), addresses
         )
 
-    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]:
-        return await self._change_each(self.machine.delete_address, map(place_of, entries))
+    async def remove_addresses(
+        self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
+    ) -> dict[Place, int]:
+        def delete(place: Place) -> int:
+            return self.machine.delete_address(place, promotes=place[0] in promoting)
+
+        return await self._change_each(delete, map(place_of, entries))
 
     async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
         return await self._change_each(self.machine.add_route, routes)

@@ -112,9 +112,9 @@ class Machine:
         self._send("address", entry)
         return 0
 
-    def delete_address(self, place: Place) -> int:
-        """The first IPv4 address of a subnet takes the others with it, and the last address of a link its
-        routes."""
+    def delete_address(self, place: Place, *, promotes: bool = False) -> int:
+        """The first IPv4 address of a subnet takes the others with it, unless the kernel `promotes` one.
+        The last address of a link takes its routes."""
         if place not in self.addresses:
             return errno.EADDRNOTAVAIL
         subnet = [place]
@@ -122,7 +122,7 @@ class Machine:
             subnet = [
                 other for other in self.addresses if other[::2] == place[::2] and covers(place, other[1])
             ]
-        for each in subnet[::-1] if subnet[0] == place else [place]:
+        for each in subnet[::-1] if subnet[0] == place and not promotes else [place]:
             self._send("no address", self.addresses.pop(each))
         if not any(other[0] == place[0] for other in self.addresses):
             self._drop_routes(place[0])

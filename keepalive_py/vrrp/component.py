@@ -123,17 +123,23 @@ class VrrpComponent(Component):
             await self._start_worker(config)
             return
         self._trackers.configure(config, self._settings)
-        if not self._settings.is_used:
-            Supervisor.dismiss_predecessor()
-            await self._stop_worker(keep=False)
-        elif self._worker is not None:
+        if self._worker is not None:  # also without instances: it reports the last ones as deleted
             self._rename(match_routers(before.routers, self._settings.routers))
             self._worker.send(self._configuration())
             self._worker.send(self._scripts)
             self._worker.send_heartbeats()
             self._request_status()
             if config.global_defs.fifo_write_vrrp_states_on_reload:
-                self._notifications.repeat_states(self._instances)
+                self._notifications.repeat_states(
+                    {
+                        name: status
+                        for name, status in self._instances.items()
+                        if name in config.vrrp_instances
+                    }
+                )
+        if not self._settings.is_used:
+            Supervisor.dismiss_predecessor()
+            await self._stop_worker(keep=False)
 
     def adjust(self, name: str, **changes: Any) -> None:
         """Change fields of the RouterSettings of an instance until the next reload."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 from keepalive_py.config.blocks.vrrp.common import StateKeywords
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.config.vrrp_consistency import first_set
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed, Running
@@ -145,8 +146,9 @@ class Notifications:
         instance = self.config.vrrp_instances.get(change.instance)
         if instance is None or change.state not in ("MASTER", "BACKUP"):
             return
-        wanted = instance.notify_priority_changes
-        if self.config.global_defs.vrrp_notify_priority_changes if wanted is None else wanted:
+        groups = (group for group in self.config.vrrp_groups.values() if change.instance in group.members)
+        choices = (each.notify_priority_changes for each in (instance, *groups))
+        if first_set(*choices, self.config.global_defs.vrrp_notify_priority_changes):
             self._write("INSTANCE", change.instance, f"{change.state}_PRIORITY", change.priority)
 
     def _notify(self, kind: str, name: str, block: StateKeywords, state: str, priority: int) -> None:

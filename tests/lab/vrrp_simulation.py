@@ -99,7 +99,7 @@ class Wire:
     def __init__(self, node):
         self.node = node
 
-    def open(self, endpoint, ttl):
+    def open(self, endpoint):
         return ""
 
     def sender(self, endpoint):

@@ -201,8 +201,10 @@ def test_secondary_addresses_survive_a_reload_without_the_first(host: Host) -> N
     """The kernel deletes the other addresses of a subnet with its first one."""
     host.configure(old := instance("10.7.0.1/24", "10.7.0.2/24"))
     host.do(host.interfaces.add_instance_state, old)
+    host.space.ip("route add 10.8.0.0/24 via 10.7.0.9 src 10.7.0.2")  # it would go with its source
     host.configure(instance("10.7.0.2/24"))
     host.wait(lambda: host.addresses() == ["10.0.0.1/24", "10.7.0.2/24"])
+    assert host.space.output(["ip", "route", "show", "10.8.0.0/24"])
     assert host.lost() == []
 
 

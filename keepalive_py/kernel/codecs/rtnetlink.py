@@ -34,7 +34,7 @@ RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_GETADDR = 16, 17, 18, 22
 IFA_ADDRESS, IFA_LOCAL, IFA_LABEL, IFA_BROADCAST, IFA_CACHEINFO, IFA_FLAGS, IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
 IFA_F_NODAD: Final = 0x02
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINK = 1, 3, 4, 5
-IFLA_MASTER, IFLA_LINKINFO, IFLA_AF_SPEC, IFLA_INFO_KIND = 10, 18, 26, 1
+IFLA_MASTER, IFLA_LINKINFO, IFLA_AF_SPEC, IFLA_GROUP, IFLA_INFO_KIND = 10, 18, 26, 27, 1
 RTM_SETLINK, IFLA_INET_CONF, IFLA_INET6_ADDR_GEN_MODE = 19, 1, 8
 # IPV4_DEVCONF_ of linux/ip.h
 IPV4_SETTINGS: Final = {
@@ -144,6 +144,7 @@ class LinkEntry(NamedTuple):
     base: int = 0
     kind: str = ""  # as in `ip link add type`
     master: int = 0  # index of its bridge, bond or VRF
+    group: int = 0
 
 
 def encode_link_setting(ifindex: int, name: str, value: int) -> bytes:
@@ -199,4 +200,6 @@ def decode_link(payload: memoryview) -> LinkEntry | None:
     master = number(attrs[IFLA_MASTER]) if IFLA_MASTER in attrs else 0
     info = attributes(attrs[IFLA_LINKINFO]) if IFLA_LINKINFO in attrs else {}
     kind = text(info[IFLA_INFO_KIND]) if IFLA_INFO_KIND in info else ""
-    return LinkEntry(ifindex, name, flags, mtu, bytes(attrs.get(IFLA_ADDRESS, b"")), base, kind, master)
+    group = number(attrs[IFLA_GROUP]) if IFLA_GROUP in attrs else 0
+    address = bytes(attrs.get(IFLA_ADDRESS, b""))
+    return LinkEntry(ifindex, name, flags, mtu, address, base, kind, master, group)

@@ -101,7 +101,7 @@ class AdvertExchange:
             group=settings.group,
             source=source if needs_source else None,
         )
-        port.socket_problem = self._transport.open(endpoint, settings.ttl)
+        port.socket_problem = self._transport.open(endpoint)
         port.endpoint, port.sender = endpoint, self._transport.sender(endpoint)
         self._by_endpoint.setdefault(endpoint, {}).setdefault(settings.virtual_router_id, []).append(port)
 

@@ -72,8 +72,9 @@ def allow_absent_source(sock: socket.socket) -> None:
 class Sender:
     """Sends packets from one interface. Raises OSError."""
 
-    def __init__(self, endpoint: Endpoint, ttl: int | None, open_socket: OpenSocket) -> None:
+    def __init__(self, endpoint: Endpoint, open_socket: OpenSocket) -> None:
         self.endpoint = endpoint
+        self._hop_limit: int | None = None  # of unicast packets over IPv6; None: the host's default
         is_ipv4 = endpoint.family is Family.INET
         protocol = socket.IPPROTO_RAW if is_ipv4 else PROTOCOL_VRRP
         self._socket = open_socket(endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
@@ -82,7 +83,7 @@ class Sender:
             if is_ipv4:
                 self._set_up_ipv4()
             else:
-                self._set_up_ipv6(ttl)
+                self._set_up_ipv6()
         except OSError:
             self._socket.close()
             raise
@@ -95,7 +96,7 @@ class Sender:
             self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, interface)
             self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
 
-    def _set_up_ipv6(self, ttl: int | None) -> None:
+    def _set_up_ipv6(self) -> None:
         sock, endpoint = self._socket, self.endpoint
         attach(sock, [DROP])
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_CHECKSUM, CHECKSUM_OFFSET)
@@ -104,18 +105,20 @@ class Sender:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, endpoint.index)
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-        elif ttl is not None:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, ttl)
         if endpoint.source is not None:
             allow_absent_source(sock)
             scope = endpoint.index if endpoint.source.is_link_local else 0
             sock.bind((str(endpoint.source), 0, 0, scope))
 
-    def send(self, packet: bytes, destination: str) -> None:
-        """Send a packet: with its IP header over IPv4. Raises OSError."""
+    def send(self, packet: bytes, destination: str, hop_limit: int | None) -> None:
+        """Send a packet: with its IP header over IPv4. Each router has its own hop limit. Raises OSError."""
         if self.endpoint.family is Family.INET:
             self._socket.sendto(packet, self._flags, (destination, 0))
         else:
+            if hop_limit != self._hop_limit:
+                value = -1 if hop_limit is None else hop_limit
+                self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, value)
+                self._hop_limit = hop_limit
             scope = self.endpoint.index if destination.startswith(("fe80", "ff")) else 0
             self._socket.sendto(packet, self._flags, (destination, 0, 0, scope))
 

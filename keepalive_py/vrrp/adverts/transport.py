@@ -107,12 +107,12 @@ class Transport:
         self._senders: dict[Endpoint, Sender] = {}
         self.readers: dict[Endpoint, PacedReader] = {}
 
-    def open(self, endpoint: Endpoint, ttl: int | None) -> str:
+    def open(self, endpoint: Endpoint) -> str:
         """Open the sockets of an endpoint. Return what is wrong, or ""."""
         if endpoint in self.readers:
             return ""
         try:
-            sender = Sender(endpoint, ttl, self._open_socket)
+            sender = Sender(endpoint, self._open_socket)
             try:
                 receiver = Receiver(
                     endpoint,
@@ -150,7 +150,7 @@ class Transport:
         is_sent = False
         for packet, destination in writer.packets(priority, sequence):
             try:
-                sender.send(packet, destination)
+                sender.send(packet, destination, writer.settings.ttl)
                 is_sent = True
             except OSError as error:
                 self._warn(f"Cannot send VRRP advert to {destination}: {error.strerror}")

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressOptions, LinkEntry
-from keepalive_py.kernel.interface_table import Place
+from keepalive_py.kernel.interface_table import Place, place_of
 from keepalive_py.net import Address
 from keepalive_py.system import log
 from keepalive_py.vrrp.interface.kernel import Addresses, Kernel
@@ -21,6 +21,12 @@ TRANSIENT: Final = (errno.ENODEV, errno.ENOBUFS, errno.EINTR)  # these say nothi
 
 def is_up(link: LinkEntry | None) -> bool:
     return link is not None and link.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
+
+
+def _subnets(places: Collection[Place]) -> set[tuple[int, int, int]]:
+    """Return link, network and length of each IPv4 subnet."""
+    ipv4 = (place for place in places if len(place[1]) == 4 and place[2] < 32)
+    return {(index, int.from_bytes(packed) >> 32 - length, length) for index, packed, length in ipv4}
 
 
 class AddressWriter:
@@ -74,7 +80,9 @@ class AddressWriter:
             self.stuck = set()
             return False
         # The kernel deletes the secondary addresses of a subnet with its first one.
-        errors = await self._kernel.remove_addresses(entries[::-1])
+        leaving = set(map(place_of, entries))
+        shared = _subnets(leaving) & _subnets(wanted.keys() & table.places.keys() - leaving)
+        errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
         stuck = {place for place, number in errors.items() if number not in ABSENT}
         for place in stuck - self.stuck:
             address = str(ip_address(place[1]))

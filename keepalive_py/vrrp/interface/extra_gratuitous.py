@@ -23,11 +23,16 @@ class ExtraGratuitous:
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
     def follow(self, name: str) -> None:
-        """Start the timer of an instance that is master."""
+        """Start the timer of an instance that is master, or shorten it to a new interval."""
         instance = self._host.active.get(name)
         extra = None if instance is None else instance.garp_extra
-        if extra is not None and extra.interval and name not in self._timers:
-            self._timers[name] = self._host.loop.call_later(extra.interval, self._send, name)
+        if extra is None or not extra.interval:
+            return
+        due = self._host.loop.time() + extra.interval
+        if (timer := self._timers.get(name)) is not None:
+            due = min(due, timer.when())
+            timer.cancel()
+        self._timers[name] = self._host.loop.call_at(due, self._send, name)
 
     def close(self) -> None:
         for timer in self._timers.values():
@@ -36,7 +41,7 @@ class ExtraGratuitous:
     def _send(self, name: str) -> None:
         del self._timers[name]
         writer, instance = self._host.writer, self._host.active.get(name)
-        if instance is None or instance.garp_extra is None:
+        if instance is None or instance.garp_extra is None or not instance.garp_extra.interval:
             return
         own = writer.plan.interface_of(instance)
         for wanted in writer.layout.holdings.get(name, NOTHING).addresses.values():

@@ -119,6 +119,20 @@ def _reverse_path_filters(
                 yield f"ipv4/conf/{name}/rp_filter", max(original("all"), original(name))
 
 
+@contextlib.contextmanager
+def promoting_secondaries(interfaces: Collection[str]) -> Iterator[None]:
+    """Keep the kernel from deleting all IPv4 addresses of a subnet with its first one."""
+    names = (f"ipv4/conf/{interface}/promote_secondaries" for interface in interfaces)
+    changed = [name for name in names if read_sysctl(name) == "0"]
+    for name in changed:
+        _write_sysctl(name, "1")
+    try:
+        yield
+    finally:
+        for name in changed:
+            _write_sysctl(name, "0")
+
+
 def read_sysctl(name: str) -> str:
     """Return the value, or "" if this kernel or the interface does not have it."""
     try:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
@@ -45,7 +45,10 @@ class Kernel(Protocol):
     async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
         """Add each address, and remove it in the same request."""
 
-    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]: ...
+    async def remove_addresses(
+        self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
+    ) -> dict[Place, int]:
+        """The first IPv4 address of a subnet takes the others with it, except on the links of `promoting`."""
 
     async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
         """EEXIST says that the kernel has the route: only it knows which routes are equal."""

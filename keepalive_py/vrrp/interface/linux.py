@@ -7,7 +7,7 @@ import asyncio
 import errno
 import json
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from ipaddress import IPv4Address
 from itertools import islice
 from typing import Any, Final
@@ -23,7 +23,7 @@ from keepalive_py.system import log
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.interface.firewall import Firewall
 from keepalive_py.vrrp.interface.gratuitous import GratuitousSender
-from keepalive_py.vrrp.interface.host_record import HostRecord
+from keepalive_py.vrrp.interface.host_record import HostRecord, promoting_secondaries
 from keepalive_py.vrrp.interface.kernel import Addresses
 from keepalive_py.vrrp.interface.routing import RULE, Route
 from keepalive_py.vrrp.interface.virtual_links import LinkChanges
@@ -132,12 +132,15 @@ class LinuxKernel:
             await asyncio.sleep(0)
         return errors
 
-    async def remove_addresses(self, entries: Sequence[AddressEntry]) -> dict[Place, int]:
+    async def remove_addresses(
+        self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
+    ) -> dict[Place, int]:
         def on_result(place: Place, number: int) -> None:
             if number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
                 self.table.drop_address(place)
 
-        return await self._send(((place_of(entry), _removal(entry)) for entry in entries), on_result)
+        with promoting_secondaries([self.table.names.get(index, "") for index in promoting]):
+            return await self._send(((place_of(entry), _removal(entry)) for entry in entries), on_result)
 
     def _addition(self, place: Place, wanted: WantedAddress) -> bytes:
         known = self._additions.get(place)
@@ -204,6 +207,8 @@ class LinuxKernel:
         for name, vrf in changes.set_up:
             options = {} if vrf is None else {"master": vrf}
             results[name] = results.get(name) or _change_link("set", ifname=name, state="up", **options)
+        for name, group in changes.groups.items():
+            results[name] = results.get(name) or _change_link("set", ifname=name, group=group)
         return {name: number for name, number in results.items() if number}
 
 

@@ -58,6 +58,7 @@ class LinkChanges(NamedTuple):
     created: list[tuple[VirtualLink, int]]  # with the index of the base
     sysctls: dict[str, int]  # all that are wanted, by path below /proc/sys/net
     set_up: list[tuple[str, int | None]]  # with the index of its VRF, if that has to change
+    groups: dict[str, int]  # of links that stay and have another one
 
 
 class LinkPlan:
@@ -127,6 +128,7 @@ class LinkPlan:
             [(link, links[link.base].ifindex) for link in possible if link.name not in right],
             dict(_sysctls(possible, self.settings)),
             set_up,
+            {name: group for name in right if (group := self.by_name[name].group) != links[name].group},
         )
 
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:

@@ -53,11 +53,12 @@ class BackupRole:
         self._preempt_at = NEVER
         self._repeated_priority = 0
 
-    def configure(self, now: float, former_down_time: float) -> None:
+    def configure(self, now: float, former_down_time: float, former_preempt_delay: float) -> None:
         """Use changed settings. The timer goes on: frequent reloads must not prevent a takeover."""
         if self.router.settings.version == 2:
             self._master_interval = self.router.settings.advert_interval
         self._repeated_priority = 0
+        self._preempt_at += self.router.settings.preempt_delay - former_preempt_delay
         if self.master_down_time != former_down_time:
             self.router.deadline = now + self.master_down_time
 

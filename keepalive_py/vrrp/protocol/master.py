@@ -19,7 +19,7 @@ class MasterRole:
         self.router = router
         self.gratuitous_at = NEVER
         self.missed_at = NEVER
-        self._gratuitous_repeat = 0
+        self._second_burst: int | None = None  # its size, if it comes before the next refresh
         self._is_offering = False
 
     def begin(self, now: float) -> None:
@@ -136,11 +136,25 @@ class MasterRole:
         self._schedule_gratuitous(now, self.router.settings.garp_delay, self.router.settings.garp_repeat)
 
     def repeat_gratuitous(self, now: float) -> None:
-        self.router.host.send_gratuitous(self.router, self._gratuitous_repeat)
+        repeat = (
+            self.router.settings.garp_refresh_repeat if self._second_burst is None else self._second_burst
+        )
+        self.router.host.send_gratuitous(self.router, repeat)
         self._schedule_gratuitous(now, 0.0, 0)
+
+    def configure(self, now: float) -> None:
+        """Wait no longer than the new settings say. Frequent reloads must not prevent a refresh."""
+        settings = self.router.settings
+        if self._second_burst is not None:
+            longest = max(settings.garp_delay, settings.garp_lower_prio_delay)
+            self.gratuitous_at = min(self.gratuitous_at, now + longest)
+        elif settings.garp_refresh:
+            self.gratuitous_at = min(self.gratuitous_at, now + settings.garp_refresh)
+        else:
+            self.gratuitous_at = NEVER
 
     def _schedule_gratuitous(self, now: float, delay: float, repeat: int) -> None:
         """Repeat gratuitous ARP after `delay`, then at the refresh interval."""
         refresh = self.router.settings.garp_refresh
-        self._gratuitous_repeat = repeat if delay else self.router.settings.garp_refresh_repeat
+        self._second_burst = repeat if delay else None
         self.gratuitous_at = now + (delay or refresh) if delay or refresh else NEVER

@@ -136,12 +136,13 @@ class VirtualRouter:
     def configure(self, settings: RouterSettings, now: float) -> None:
         """Use new settings without a change of state. A master sends an advert at once."""
         down_time = self.as_backup.master_down_time
-        self.settings = settings
+        former, self.settings = self.settings, settings
         self.source = settings.source or self.source
         if self.state is RouterState.MASTER:
             self.deadline = now
+            self.as_master.configure(now)
         elif self.state is RouterState.BACKUP:
-            self.as_backup.configure(now, down_time)
+            self.as_backup.configure(now, down_time, former.preempt_delay)
 
     # ------------------------------------------------------------ time and adverts
 

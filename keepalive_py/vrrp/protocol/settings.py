@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import NamedTuple
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family
 
 __all__ = [
-    "OWNER_PRIORITY", "Authentication", "HmacSettings", "Peer", "RouterSettings", "Tracked", "match_routers",
+    "OWNER_PRIORITY", "Authentication", "HmacSettings", "Identity", "Peer", "RouterSettings", "Tracked",
+    "match_identities", "match_routers",
 ]  # fmt: skip
 
 OWNER_PRIORITY = 255
@@ -101,18 +104,32 @@ class RouterSettings:
         return self.priority == OWNER_PRIORITY
 
     @property
-    def identity(self) -> tuple[object, ...]:
-        """What the other nodes know the router by: with another one it is another router."""
-        place = self.source if self.group is None else self.group
-        return self.family, self.virtual_router_id, self.interface, self.group is None, place
+    def identity(self) -> Identity:
+        number = f"{int(self.family)} {self.virtual_router_id} {self.interface}"
+        return Identity(self.name, number, str(self.group or self.source))
+
+
+class Identity(NamedTuple):
+    """`number` is what the network knows a router by: with another one it is another router. The name and the
+    address of its adverts (`place`) can change, and only tell apart routers with the same number."""
+
+    name: str
+    number: str
+    place: str
+
+
+def match_identities(before: Iterable[Identity], after: Sequence[Identity]) -> dict[str, str]:
+    """Return the former name of each router that stays, by its name. The closest matches come first."""
+    left = {each.name: each for each in before}
+    former: dict[str, str] = {}
+    for fields in (("name", "place"), ("place",), ("name",), ()):
+        key = attrgetter("number", *fields)
+        names = {key(each): name for name, each in left.items()}
+        for each in after:
+            if each.name not in former and key(each) in names:
+                former[each.name] = left.pop(names.pop(key(each))).name
+    return former
 
 
 def match_routers(before: Sequence[RouterSettings], after: Sequence[RouterSettings]) -> dict[str, str]:
-    """Return the former name of each router that stays, by its name. Most have kept it."""
-    names = {router.name: router.identity for router in before}
-    former = {router.name: router.name for router in after if names.pop(router.name, ()) == router.identity}
-    left = {router.identity: router.name for router in before if router.name not in former}
-    for router in after:
-        if router.name not in former and router.identity in left:
-            former[router.name] = left.pop(router.identity)
-    return former
+    return match_identities((each.identity for each in before), [each.identity for each in after])

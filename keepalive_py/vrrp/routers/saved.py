@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from keepalive_py.dataclasses import asdict
 from keepalive_py.net import parse_address
-from keepalive_py.vrrp.protocol.settings import RouterSettings
+from keepalive_py.vrrp.protocol.settings import Identity, RouterSettings, match_identities
 from keepalive_py.vrrp.protocol.states import RouterState, Statistics
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ def export_port(port: Port, now: float) -> Saved:
     router = port.router
     return {
         "name": router.settings.name,
-        "identity": _identity(router.settings),
+        "identity": f"{router.settings.identity.number} {router.settings.identity.place}",
         "state": router.state.name,
         "priority": router.priority,
         "faults": dict(router.faults),
@@ -58,16 +58,7 @@ def resume_port(port: Port, saved: Saved, now: float) -> None:
 
 def match_saved(state: Saved, routers: Iterable[RouterSettings]) -> dict[str, Saved]:
     """Return the saved routers that go on, by their present name: an upgrade also loads the files."""
-    by_name = {(saved["identity"], saved["name"]): saved for saved in state.get("routers", ())}
-    by_identity = {identity: saved for (identity, _), saved in by_name.items()}
-    return {
-        router.name: by_name.get((identity, router.name), by_identity[identity])
-        for router in routers
-        if (identity := _identity(router)) in by_identity
-    }
-
-
-def _identity(router: RouterSettings) -> str:
-    return (
-        f"{int(router.family)} {router.virtual_router_id} {router.interface} {router.group or router.source}"
-    )
+    saved = {each["name"]: each for each in state.get("routers", ())}
+    before = (Identity(name, *each["identity"].rsplit(" ", 1)) for name, each in saved.items())
+    former = match_identities(before, [router.identity for router in routers])
+    return {name: saved[old] for name, old in former.items()}

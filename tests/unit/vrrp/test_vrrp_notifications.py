@@ -68,6 +68,17 @@ def state(name: str, priority: int = 100) -> StateChanged:
     return StateChanged("V", name, priority, "start")
 
 
+@pytest.mark.parametrize(("own", "lines"), [(None, ['INSTANCE "V" MASTER_PRIORITY 90']), (False, [])])
+def test_a_group_is_the_default_for_changes_of_priority(
+    notifier: Notifier, own: bool | None, lines: list[str]
+) -> None:
+    made = notifications(notifier, notify_priority_changes=own)
+    group = SyncGroup(name="G", members=("V",), notify_priority_changes=True)
+    made.configure(Config(vrrp_instances=made.config.vrrp_instances, vrrp_groups={"G": group}))
+    made.on_priority(PriorityChanged("V", "MASTER", 90))
+    assert notifier.lines == lines
+
+
 async def test_scripts_of_a_state_run_one_after_the_other(notifier: Notifier) -> None:
     made = notifications(notifier, notify_master=MASTER, notify=ANY)
     made.on_state(state("MASTER"))

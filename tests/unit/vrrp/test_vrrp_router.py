@@ -125,6 +125,29 @@ def test_a_master_sends_adverts_and_gratuitous_arp_again_after_five_seconds() ->
     assert router.as_master.gratuitous_at == float("inf")
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "sent"),
+    [(0, 2, [3] * 5), (600, 2, [3] * 5), (2, 2, [3] * 5), (2, 0, []), (2, 600, [3])],
+)
+def test_a_reload_changes_the_refresh_of_a_master(before: int, after: int, sent: list[int]) -> None:
+    router, host, clock = build(garp_refresh=before)
+    clock.run(20)
+    host.take()
+    for _ in range(11):  # more often than the refresh
+        router.configure(replace(router.settings, garp_refresh=after, garp_refresh_repeat=3), clock.now)
+        clock.run(clock.now + 0.95)
+    assert [action[1] for action in host.take() if action[0] == "gratuitous"] == sent
+
+
+def test_a_reload_changes_a_running_preempt_delay() -> None:
+    router, _host, clock = build(preempt_delay=600.0)
+    while router.state is BACKUP and clock.now < 60:
+        router.on_advert(50, OTHER, 1.0, clock.now)
+        router.configure(replace(router.settings, preempt_delay=3.0), clock.now)
+        clock.run(clock.now + 0.1)
+    assert clock.now == pytest.approx(6.609, abs=0.3)
+
+
 def test_adverts_of_a_better_master_keep_a_backup() -> None:
     router, host, clock = build()
     for second in range(1, 20):

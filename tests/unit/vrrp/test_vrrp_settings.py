@@ -122,3 +122,28 @@ def test_an_instance_with_another_name_is_the_same(
         for routers in (before, after)
     )
     assert match_routers(old, new) == former
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "former"),
+    [
+        ({"A": None}, {"A": 1}, {"A": "A"}),
+        ({"A": 1}, {"B": 2}, {"B": "A"}),
+        ({"A": 1, "B": 2}, {"A": 2, "B": 1}, {"A": "B", "B": "A"}),
+        ({"A": 1, "B": 2}, {"A": 3, "B": 4}, {"A": "A", "B": "B"}),
+        ({"A": 1}, {"B": 2, "A": 1}, {"A": "A"}),
+    ],
+)
+def test_the_source_only_tells_apart_instances_with_one_number(
+    before: dict[str, int | None], after: dict[str, int | None], former: dict[str, str]
+) -> None:
+    """The numbers are the source addresses."""
+    common = {"family": Family.INET, "virtual_router_id": 1, "interface": "eth0"}
+    old, new = (
+        [
+            RouterSettings(name=name, source=number and IPv4Address(number), **common)
+            for name, number in each.items()
+        ]
+        for each in (before, after)
+    )
+    assert match_routers(old, new) == former
