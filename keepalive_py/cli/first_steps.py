@@ -20,7 +20,7 @@ def first_steps(options: Options) -> background.Starter | None:
     """Return the process that waits for a daemon in the background. Raises OSError."""
     late_imports.guard()
     process.fill_standard_descriptors()
-    starter = None if options.foreground or upgrade.is_taking_over() else background.leave_starter()
+    starter = None if options.foreground or upgrade.IS_SUCCESSOR else background.leave_starter()
     if options.run_vrrp and options.role != "realserver":
         gc.collect()  # each dataclass with slots leaves its first class behind
         forked.prepare(VRRP_MODULE, identity.FORKED_VRRP, namespaces.enter, has_stderr=starter is None)

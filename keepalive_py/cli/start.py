@@ -144,7 +144,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
             held.append(PidFile(path))  # for the same pid file, keepalived's answer is "already running"
         refuse_second_manager(managers)
         files = with_free_control_socket(options, files)
-        if upgrade.taken_over():
+        if upgrade.IS_SUCCESSOR:
             if not options.foreground:
                 os.chdir("/")
         elif not options.foreground:
@@ -217,11 +217,10 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
 
 def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
     reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
-    process.set_umask(options, ready.settings)
-    process.set_name(ready.settings, log.warning)
     process.allow_core_files(options, log.warning)
     process.raise_descriptor_limit(log.warning)
-    process.apply_scheduling(ready.settings, log.warning)
+    own = process.OwnProcess(options, log.warning)
+    own.apply(ready.settings)
     if ready.config is not None and ready.config.vrrp_instances:
         forked.confirm(options.namespace or ready.settings.net_namespace or "")
     else:
@@ -231,6 +230,7 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
             status = runner.run(run_until_stopped(options, ready, files))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
+            own.apply(GlobalDefs())  # the new program takes what it inherits for the host's settings
             upgrade.become()
     except Exception as error:  # a daemon in the background has no stderr
         log.internal_error("the daemon", error)

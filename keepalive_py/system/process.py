@@ -10,7 +10,8 @@ import ctypes
 import fcntl
 import os
 import resource
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
 from keepalive_py.system import identity
@@ -40,12 +41,6 @@ def fill_standard_descriptors() -> None:
             open_null()  # gets the lowest free descriptor
 
 
-def set_umask(options: Options, settings: GlobalDefs) -> None:
-    """Set the umask of the command line, else of the configuration, else the default."""
-    umask = options.umask if options.umask is not None else settings.umask
-    os.umask(DEFAULT_UMASK if umask is None else umask)
-
-
 def allow_core_files(options: Options, warn: Warn) -> None:
     if options.core_dump or options.core_pattern:
         with warn_on_error(warn, "allow core files"):
@@ -67,24 +62,67 @@ def raise_descriptor_limit(warn: Warn) -> None:
         os.close(fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, min(hard, DESCRIPTOR_TABLE_SIZE) - 1))
 
 
-def apply_scheduling(settings: GlobalDefs, warn: Warn) -> None:
-    """Apply checker_priority, checker_rt_priority, checker_cpu_affinity and checker_no_swap.
+class OwnProcess:
+    """What `global_defs` says about this process. A setting that it lacks is as the process has inherited it.
 
     checker_rlimit_rttime is not applied: the kernel would kill a busy load balancer. Its realtime throttling
     already protects the host.
     """
-    if settings.checker_priority is not None:
-        with warn_on_error(warn, f"set the process priority to {settings.checker_priority}"):
-            os.setpriority(os.PRIO_PROCESS, 0, settings.checker_priority)
-    if settings.checker_rt_priority is not None:
-        with warn_on_error(warn, f"set the realtime priority to {settings.checker_rt_priority}"):
-            go_realtime(settings.checker_rt_priority)
-    if settings.checker_cpu_affinity:
-        with warn_on_error(warn, "set the CPU affinity"):
-            os.sched_setaffinity(0, settings.checker_cpu_affinity)
-    if settings.checker_no_swap:
-        with warn_on_error(warn, "lock the memory"):
-            lock_memory()
+
+    def __init__(self, options: Options, warn: Warn) -> None:
+        self.umask = DEFAULT_UMASK
+        self.inherited_cpus = tuple(sorted(os.sched_getaffinity(0)))
+        self._inherited_nice = os.getpriority(os.PRIO_PROCESS, 0)
+        self._inherited_policy = os.sched_getscheduler(0), os.sched_getparam(0)
+        self._options = options
+        self._warn = warn
+        self._applied: dict[str, object] = {}
+
+    def apply(self, settings: GlobalDefs) -> None:
+        """Change what differs from the last call."""
+        self.umask = next(
+            each for each in (self._options.umask, settings.umask, DEFAULT_UMASK) if each is not None
+        )
+        os.umask(self.umask)
+        set_name(settings, self._warn)
+        nice, realtime = settings.checker_priority, settings.checker_rt_priority
+        if self._is_new("nice", nice):
+            with warn_on_error(self._warn, f"set the process priority to {nice}"):
+                set_nice(self._inherited_nice if nice is None else nice)
+        if self._is_new("realtime", realtime):
+            with warn_on_error(self._warn, f"set the realtime priority to {realtime}"):
+                if realtime is None:
+                    os.sched_setscheduler(0, *self._inherited_policy)
+                else:
+                    go_realtime(realtime)
+        if self._is_new("cpus", settings.checker_cpu_affinity or None):
+            with warn_on_error(self._warn, "set the CPU affinity"):
+                set_affinity(settings.checker_cpu_affinity or self.inherited_cpus)
+        if self._is_new("locked", settings.checker_no_swap or None):
+            with warn_on_error(self._warn, "lock the memory"):
+                lock_memory(settings.checker_no_swap)
+
+    def _is_new(self, name: str, value: object) -> bool:
+        before, self._applied[name] = self._applied.get(name), value
+        return value != before
+
+
+def threads() -> list[int]:
+    """Linux has a priority and CPUs for each thread. After a fork, Python has a wrong id for the caller."""
+    others = (each for each in threading.enumerate() if each is not threading.current_thread())
+    return [0, *(each.native_id for each in others if each.native_id is not None)]
+
+
+def set_nice(value: int) -> None:
+    for thread in threads():
+        with contextlib.suppress(ProcessLookupError):
+            os.setpriority(os.PRIO_PROCESS, thread, value)
+
+
+def set_affinity(cpus: Collection[int]) -> None:
+    for thread in threads():
+        with contextlib.suppress(ProcessLookupError):
+            os.sched_setaffinity(thread, cpus)
 
 
 def go_realtime(priority: int) -> None:
@@ -92,9 +130,9 @@ def go_realtime(priority: int) -> None:
     os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
 
 
-def lock_memory() -> None:
+def lock_memory(is_locked: bool) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.mlockall(LOCK_CURRENT_AND_FUTURE) != 0:
+    if (libc.mlockall(LOCK_CURRENT_AND_FUTURE) if is_locked else libc.munlockall()) != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 

@@ -19,7 +19,15 @@ from keepalive_py.system.identity import KEEPALIVED, OUR_SIGNAL
 from keepalive_py.system.stored import Format, Unreadable
 from keepalive_py.system.subprocesses import run
 
-__all__ = ["EXIT_UPGRADE", "SIGNAL", "become", "check_handover", "obstacle", "taken_over"]
+__all__ = [
+    "EXIT_UPGRADE",
+    "IS_SUCCESSOR",
+    "NEEDS_STARTUP_SCRIPT",
+    "SIGNAL",
+    "become",
+    "check_handover",
+    "obstacle",
+]
 
 SIGNAL: Final = OUR_SIGNAL
 EXIT_UPGRADE: Final = -1  # the process does not end, but executes another program
@@ -29,6 +37,7 @@ TOLERATED_STATUSES: Final = frozenset({4, 5, 6})
 # What the new program inherits: PID_VARIABLE, the command line, descriptors. The check gets its version.
 HANDOVER: Final = Format("KEEPALIVE_PY_HANDOVER", 1)
 PID_VARIABLE: Final = "KEEPALIVE_PY_UPGRADE"
+STARTED_VARIABLE: Final = "KEEPALIVE_PY_STARTED"
 IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, SIGNAL)
 
 
@@ -40,16 +49,10 @@ def _working_directory() -> str:
 
 
 DIRECTORY: Final = _working_directory()  # a daemon in the background changes to `/` later
-
-
-def is_taking_over() -> bool:
-    """Return what `taken_over` is going to return."""
-    return os.environ.get(PID_VARIABLE, "") == str(os.getpid())
-
-
-def taken_over() -> bool:
-    """Return whether this program replaced that of a running daemon. The second call returns False."""
-    return os.environ.pop(PID_VARIABLE, "") == str(os.getpid())
+# Whether this program has replaced that of a running daemon. It then repeats no step of a first start.
+IS_SUCCESSOR: Final = os.environ.pop(PID_VARIABLE, "") == str(os.getpid())
+# The first three releases run the shutdown script before an upgrade, so the startup script has to follow.
+NEEDS_STARTUP_SCRIPT: Final = os.environ.pop(STARTED_VARIABLE, None) is None or not IS_SUCCESSOR
 
 
 def command() -> list[str]:
@@ -99,7 +102,7 @@ def become() -> NoReturn:
     """Execute the program on the disk in this process. Raises OSError."""
     for number in IGNORED_SIGNALS:  # they would end the new program before it has its handlers
         signal.signal(number, signal.SIG_IGN)
-    os.environ[PID_VARIABLE] = str(os.getpid())
+    os.environ[PID_VARIABLE] = os.environ[STARTED_VARIABLE] = str(os.getpid())
     os.chdir(DIRECTORY)
     argv = command()
     os.execv(argv[0], argv)

@@ -11,7 +11,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import CheckConfig, Config, RealServer
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import Verdict
-from keepalive_py.system import log
+from keepalive_py.system import log, upgrade
 from keepalive_py.track_file import Watch
 
 OnVerdict = Callable[[CheckerState, Verdict], None]
@@ -32,12 +32,14 @@ class FileChecks(Component):
         self._checkers = checkers
         self._on_verdict = on_verdict
         self._checks: dict[str, list[CheckerState]] = {}
+        self._overwrites = not upgrade.IS_SUCCESSOR
         self._watch = Watch(self._on_value, _log_problem)
         self._watch.attach(loop)
 
     async def prepare(self, config: Config) -> None:
         """Create, read and watch the files, since new checks start with their values."""
-        self._watch.apply(config.track_files)
+        self._watch.apply(config.track_files, overwrites=self._overwrites)
+        self._overwrites = True
 
     def known(self, rs: RealServer, check: CheckConfig) -> Verdict | None:
         """Return the initial result of a new check, or None if it has none."""

@@ -70,13 +70,20 @@ class Watch:
         """Run in `loop` from now on; call it before `apply`."""
         self._loop = loop
 
-    def apply(self, files: Mapping[str, TrackFile]) -> None:
-        """Watch these files and no others. Create new ones if their configuration says so, and read them."""
+    def apply(self, files: Mapping[str, TrackFile], *, overwrites: bool = True) -> None:
+        """Watch these files and no others. Create new ones if their configuration says so, and read them.
+
+        The content of a file that was tracked before, by whatever name, is live state and stays. Without
+        `overwrites` that of all files does."""
+        tracked = {each.file.path for each in self._files.values()}
         for name in [name for name in self._files if name not in files]:
             del self._files[name]
             self._polled.discard(name)
         for name, file in files.items():
             known = self._files.get(name)
+            if file.init_value is not None and (known is None or known.file != file):
+                overwrite = overwrites and file.init_overwrite and file.path not in tracked
+                self._create(name, file.path, file.init_value, overwrite=overwrite)
             if known is None or known.file.path != file.path:
                 self._add(name, file)
             else:
@@ -103,20 +110,18 @@ class Watch:
     def _add(self, name: str, file: TrackFile) -> None:
         self._files[name] = watched = WatchedFile(file)
         self._polled.discard(name)
-        if file.init_value is not None:
-            self._create(name, file, file.init_value)
         kind = _file_system(file.path, self._mounts)
         if kind in PSEUDO_FILE_SYSTEMS:
             self._poll(name, f"{file.path} is on {kind}, which reports no changes")
         self._update(name, watched)
 
-    def _create(self, name: str, file: TrackFile, value: int) -> None:
+    def _create(self, name: str, path: str, value: int, *, overwrite: bool) -> None:
         try:
-            _write(file.path, f"{value}\n", overwrite=file.init_overwrite)
+            _write(path, f"{value}\n", overwrite=overwrite)
         except FileExistsError:
             return
         except OSError as error:
-            self._on_error(name, f"{file.path} cannot be created: {os.strerror(error.errno or 0)}")
+            self._on_error(name, f"{path} cannot be created: {os.strerror(error.errno or 0)}")
 
     def _update(self, name: str, watched: WatchedFile) -> None:
         """Resolve the path, watch its directories, and read the file."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import gc
 import importlib
 import os
@@ -34,7 +33,6 @@ from keepalive_py.vrrp.scheduling import schedule
 __all__ = ["main"]
 
 NAME_FILE: Final = "/proc/self/comm"
-MCL_CURRENT, MCL_FUTURE = 1, 2
 MAX_WRITER_WAIT: Final = 2.0  # s before the state is handed over
 
 
@@ -62,8 +60,7 @@ class VrrpProcess(VrrpCore):
     def _configure(self, message: messages.Configure) -> None:
         """Do all that takes long first: a predecessor sends the adverts meanwhile."""
         process, interfaces = message.settings.process, message.settings.interfaces
-        if process.is_locked:
-            ctypes.CDLL(None).mlockall(MCL_CURRENT | MCL_FUTURE)
+        os.umask(process.umask)
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
         has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)

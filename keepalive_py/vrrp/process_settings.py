@@ -28,6 +28,7 @@ class ProcessSettings:
     nice: int | None = None
     cpus: tuple[int, ...] = ()
     is_locked: bool = False
+    umask: int = 0o177
     name: str = "keepalive-vrrp"  # in ps(1)
 
 

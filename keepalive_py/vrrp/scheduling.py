@@ -11,6 +11,7 @@ import os
 from typing import Final
 
 from keepalive_py.system import log
+from keepalive_py.system.process import lock_memory, set_affinity
 from keepalive_py.vrrp.process_settings import ProcessSettings
 
 __all__ = ["hasten_start", "schedule"]
@@ -26,9 +27,11 @@ def hasten_start(pid: int) -> None:
 
 def schedule(settings: ProcessSettings) -> None:
     """Let this process run before all ordinary ones, if the host allows it. Its children are ordinary."""
+    with contextlib.suppress(OSError):
+        lock_memory(settings.is_locked)
     if settings.cpus:
         with contextlib.suppress(OSError):
-            os.sched_setaffinity(0, settings.cpus)
+            set_affinity(settings.cpus)
     priority = settings.realtime_priority or DEFAULT_PRIORITY
     try:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))

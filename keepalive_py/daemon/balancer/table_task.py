@@ -10,6 +10,7 @@ from typing import Final
 from keepalive_py.config.model import GlobalDefs, LvsFlushOnStop
 from keepalive_py.dataplane.kernel_settings import log_refusals
 from keepalive_py.dataplane.writer import TableWriter
+from keepalive_py.system import upgrade
 from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["TableTask"]
@@ -28,7 +29,7 @@ class TableTask:
 
     async def adopt(self, settings: GlobalDefs) -> None:
         """Continue with the table that is in the kernel. Raises KeepaliveError, OSError."""
-        if settings.lvs_flush:
+        if settings.lvs_flush and not upgrade.IS_SUCCESSOR:
             await self._writer.mirror.flush()
         self._writer.dataplane.watch(self._writer.schedule_read)
         await self._writer.mirror.adopt()

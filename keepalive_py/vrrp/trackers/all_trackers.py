@@ -86,7 +86,7 @@ class AllTrackers:
                 lambda name, text: log.warning(f"track_file {name}: {text}"),
             )
             self._files.attach(self._loop)
-        self._files.apply(files)
+        self._files.apply(files, overwrites=False)  # that is the job of `FileChecks`
         for name in files:
             value = self._files.value(name)
             if value is not None:

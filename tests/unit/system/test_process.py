@@ -30,7 +30,8 @@ def test_the_command_line_s_umask_wins(
 ) -> None:
     masks: list[int] = []
     monkeypatch.setattr(os, "umask", masks.append)
-    process.set_umask(options, settings)
+    monkeypatch.setattr(process, "NAME_FILE", os.devnull)
+    process.OwnProcess(options, print).apply(settings)
     assert masks == [mask]
 
 
@@ -58,7 +59,17 @@ def test_without_a_name_it_stays(tmp_path: Path, said: list[str], monkeypatch: p
     assert not (tmp_path / "comm").exists()
 
 
-def test_scheduling_is_ours_and_not_the_scripts(said: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def own(said: list[str], monkeypatch: pytest.MonkeyPatch) -> process.OwnProcess:
+    monkeypatch.setattr(os, "umask", lambda mask: 0)
+    monkeypatch.setattr(process, "NAME_FILE", os.devnull)
+    monkeypatch.setattr(process, "threads", lambda: [0])
+    return process.OwnProcess(Options(), said.append)
+
+
+def test_scheduling_is_ours_and_not_the_scripts_and_ends_with_its_keywords(
+    own: process.OwnProcess, said: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     asked: list[object] = []
     monkeypatch.setattr(os, "setpriority", lambda *words: asked.append(words))
     monkeypatch.setattr(os, "sched_setaffinity", lambda *words: asked.append(words))
@@ -66,22 +77,28 @@ def test_scheduling_is_ours_and_not_the_scripts(said: list[str], monkeypatch: py
         os, "sched_setscheduler", lambda pid, policy, param: asked.append((policy, param.sched_priority))
     )
     settings = GlobalDefs(checker_priority=-5, checker_rt_priority=20, checker_cpu_affinity=(0, 1))
-    process.apply_scheduling(settings, said.append)
+    for each in (GlobalDefs(), settings, settings, GlobalDefs()):
+        own.apply(each)
     assert asked == [
         (os.PRIO_PROCESS, 0, -5),
         (os.SCHED_RR | os.SCHED_RESET_ON_FORK, 20),
         (0, (0, 1)),
+        (os.PRIO_PROCESS, 0, os.getpriority(os.PRIO_PROCESS, 0)),
+        (os.sched_getscheduler(0), os.sched_getparam(0).sched_priority),
+        (0, tuple(sorted(os.sched_getaffinity(0)))),
     ]
     assert said == []
 
 
-def test_refused_settings_are_warnings(said: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_settings_are_warnings(
+    own: process.OwnProcess, said: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refused(*_words: object) -> None:
         raise PermissionError(1, "Operation not permitted")
 
     monkeypatch.setattr(os, "setpriority", refused)
     monkeypatch.setattr(process, "lock_memory", refused)
-    process.apply_scheduling(GlobalDefs(checker_priority=-5, checker_no_swap=True), said.append)
+    own.apply(GlobalDefs(checker_priority=-5, checker_no_swap=True))
     assert said == [
         "Unable to set the process priority to -5: [Errno 1] Operation not permitted",
         "Unable to lock the memory: [Errno 1] Operation not permitted",

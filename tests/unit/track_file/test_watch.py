@@ -190,6 +190,20 @@ def test_a_kept_file_is_not_written_again_by_a_reload(desk: Desk, load: Path) ->
     assert load.read_text() == "9\n"
 
 
+def test_another_name_or_a_new_program_does_not_write_a_file_again(desk: Desk, load: Path) -> None:
+    load.write_text("9\n")
+    for name, overwrites in (("load", False), ("renamed", True)):
+        file = TrackFile(name, str(load), init_value=3, init_overwrite=True)
+        desk.watch.apply({name: file}, overwrites=overwrites)
+        assert load.read_text() == "9\n"
+
+
+def test_a_reload_that_adds_a_first_number_creates_the_file(desk: Desk, load: Path) -> None:
+    desk.follow(load)
+    desk.follow(load, init_value=3)
+    assert desk.news() == [0, 3]
+
+
 def test_nothing_is_written_through_a_link(desk: Desk, load: Path) -> None:
     victim = load.with_name("victim")
     victim.write_text("precious")
