@@ -16,7 +16,7 @@ from keepalive_py.bfd.filters import Peer
 from keepalive_py.bfd.handover import export_instance, export_verdict, parse_instance, parse_verdict
 from keepalive_py.bfd.receivers import Loop, Receivers
 from keepalive_py.bfd.session import Session
-from keepalive_py.bfd.sockets import Datagram, Local, destination, local_of, sender
+from keepalive_py.bfd.sockets import SET_TTL, Datagram, Local, destination, local_of, sender
 from keepalive_py.checkers.bfd import bfd_verdict
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.errors import WireError
@@ -175,11 +175,11 @@ class Speaker:
         self._open_sockets()
 
     def apply(self, instances: Mapping[str, BfdInstance]) -> None:
-        """Run these instances and no others. Sessions between the same addresses go on."""
-        for name, runner in list(self.runners.items()):
-            instance = instances.get(name)
-            if instance is None or not _has_same_addresses(runner.instance, instance):
-                self._remove(name)
+        """Run these instances and no others. Sessions between the same addresses go on, by any name."""
+        names = {(local_of(each), each.neighbor): name for name, each in instances.items()}
+        for ends in self._by_neighbor.keys() - names.keys():
+            self._remove(self._by_neighbor[ends].instance.name)
+        self.runners = {names[ends]: runner for ends, runner in self._by_neighbor.items()}
         for name, instance in instances.items():
             self._update_or_add(name, instance)
         self._close_unused_receivers()
@@ -253,6 +253,8 @@ class Speaker:
             self._by_neighbor[runner.local, instance.neighbor] = runner
         elif runner.instance != instance:
             runner.instance = instance
+            if runner.socket is not None:
+                runner.socket.setsockopt(*SET_TTL[runner.local.family], instance.ttl)
             runner.authenticator.configure(instance)
             runner.session.adopt(instance, now)
             self._after_change(runner)
@@ -381,13 +383,6 @@ class Speaker:
         if verdict != runner.reported:
             runner.reported = verdict
             self._report(runner.instance.name, verdict)
-
-
-def _has_same_addresses(one: BfdInstance, other: BfdInstance) -> bool:
-    """Return whether a session can go on with the same sockets."""
-    return all(
-        getattr(one, name) == getattr(other, name) for name in ("neighbor", "source", "multihop", "ttl")
-    )
 
 
 def _reason(diagnostic: Diagnostic) -> str:

@@ -409,6 +409,15 @@ def test_other_intervals_keep_the_session(loop: HandDriven, make: Make) -> None:
     assert (remote.desired_min_tx, remote.multiplier) == (200_000, 9)
 
 
+def test_another_name_or_ttl_is_the_same_session(loop: HandDriven, make: Make) -> None:
+    end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1", max_hops=1)
+    loop.run(5.0)
+    end.speaker.apply({"new": dataclasses.replace(end.instance, name="new", ttl=254)})
+    loop.run(5.0)
+    assert [end.reports, other.reports] == [[UP], [UP]]
+    assert end.speaker.runners["new"].socket.getsockopt(socket.IPPROTO_IP, socket.IP_TTL) == 254
+
+
 def test_another_neighbour_is_another_session(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)

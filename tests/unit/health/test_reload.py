@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 
+import pytest
+from config_corpus import in_check
 from health_scenario import REFUSED, VIP, Check, Scenario, config, endpoint, name, rs, vs
+from strategies import loaded
 
-from keepalive_py.config.model import GroupMember, SorryServer, VirtualServer, VirtualServerGroup
-from keepalive_py.health.reload import identity, paired
+from keepalive_py.config.model import Config, GroupMember, SorryServer, VirtualServer, VirtualServerGroup
+from keepalive_py.health.lifecycle import start
+from keepalive_py.health.reload import identity, paired, reload
 from keepalive_py.health.report import report
 from keepalive_py.health.verdict import PASSED, Passed
 from keepalive_py.net import AddressRange, Endpoint, Family, Protocol, parse_address
@@ -137,6 +141,17 @@ def test_a_server_is_up_at_once_when_its_failing_check_is_removed() -> None:
     ]
     assert life.scripts() == ["up 1", "quorum up"]
     assert life.pool() == {1: 1}
+
+
+@pytest.mark.parametrize(("port", "is_alive"), [(80, False), (81, True)])
+def test_a_changed_check_of_the_same_port_holds_a_failed_server_down(port: int, is_alive: bool) -> None:
+    def with_check(lines: str) -> Config:
+        return loaded(in_check("TCP_CHECK", lines)).config
+
+    services, _ = start(with_check("alpha"), 0.0)
+    (service,), _ = reload(services, with_check(f"connect_port {port}\nconnect_timeout 9"), 1.0)
+
+    assert service.servers[0].alive is is_alive
 
 
 def test_a_new_alpha_check_holds_a_failed_server_down() -> None:
