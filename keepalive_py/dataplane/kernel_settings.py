@@ -40,11 +40,8 @@ class KernelSettings(Component):
 
     async def configure(self, config: Config) -> None:
         settings = config.global_defs
-        if settings.lvs_timeouts is not None:
-            with log_refusals():
-                if self.original_timeouts is None:
-                    self.original_timeouts = await self.dataplane.timeouts()
-                await self.dataplane.set_timeouts(settings.lvs_timeouts)
+        with log_refusals():
+            await self._set_timeouts(settings.lvs_timeouts)
         daemon = sync_daemon_of(config)
         if daemon != self.sync_daemon:
             await self._stop_sync_daemons()
@@ -54,10 +51,20 @@ class KernelSettings(Component):
         """Restore the timeouts and stop the sync daemons, unless the table stays."""
         if keep_table:
             return
-        if self.original_timeouts is not None:
-            with log_refusals():
-                await self.dataplane.set_timeouts(self.original_timeouts)
+        with log_refusals():
+            await self._set_timeouts(None)
         await self._stop_sync_daemons()
+
+    async def _set_timeouts(self, wanted: LvsTimeouts | None) -> None:
+        """Give those that are not configured their original values."""
+        original = self.original_timeouts
+        if wanted is not None:
+            original = self.original_timeouts = original or await self.dataplane.timeouts()
+            given = {name: value for name, value in dataclasses.asdict(wanted).items() if value}
+            await self.dataplane.set_timeouts(dataclasses.replace(original, **given))
+        elif original is not None:
+            await self.dataplane.set_timeouts(original)
+            self.original_timeouts = None
 
     async def _start_sync_daemons(self, daemon: LvsSyncDaemon | None) -> None:
         """Start the master and the backup. With `inst`, the VRRP instance decides which of them."""

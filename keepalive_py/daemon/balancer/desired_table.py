@@ -14,9 +14,8 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.override import Override, Weights
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.plan.desired import desired, sharing
-from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, FwmarkSettings, allocate
+from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, allocate
 from keepalive_py.plan.table import Table
-from keepalive_py.system import log
 
 __all__ = ["DesiredTable"]
 
@@ -49,8 +48,6 @@ class DesiredTable:
         settings = config.global_defs
         if not self._dataplane.supports_fwmarks or settings.nftables_ipvs is None:
             return self.fwmarks
-        if FwmarkSettings.of(settings) != FwmarkSettings.of(self._running.config.global_defs):
-            log.warning("nftables_ipvs_priority, nftables_counters: a change takes effect at the next start")
         return await asyncio.to_thread(allocate, config, self.fwmarks, dict(known))
 
     def batches(self, indexes: Iterable[int] | None) -> Iterator[Table]:

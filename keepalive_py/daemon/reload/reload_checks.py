@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from operator import attrgetter
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import ExitClass, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics
+from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
@@ -19,12 +21,21 @@ __all__ = ["PendingReload", "removal_limit_exceeded", "rejection_reason", "new_p
 LOSS_CODES: Final = {"include-missing", "include-unreadable", "unknown-group"}
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
-# Settings that only a restart can change, and their names in keepalived's message.
-FIXED_SETTINGS: Final = {
-    "net_namespace": "network namespace",
-    "net_namespace_ipvs": "IPVS network namespace",
-    "instance": "instance name",
-    "nftables_ipvs": "IPVS nftables table name",
+# All settings that only a restart can change, by their name in the message. The first four are keepalived's.
+FIXED_SETTINGS: Final[dict[str, Callable[[Config], object]]] = {
+    "network namespace": attrgetter("global_defs.net_namespace"),
+    "IPVS network namespace": attrgetter("global_defs.net_namespace_ipvs"),
+    "instance name": attrgetter("global_defs.instance"),
+    "IPVS nftables table name": attrgetter("global_defs.nftables_ipvs"),
+    "nftables_ipvs_priority": attrgetter("global_defs.nftables_ipvs_priority"),
+    "nftables_counters": lambda config: (
+        config.global_defs.nftables_ipvs and config.global_defs.nftables_counters
+    ),
+    "use_pid_dir": attrgetter("global_defs.use_pid_dir"),
+    "the dpvs block": lambda config: config.extensions.get("dpvs", ())[-1:],
+    "whether DPVS runs with VRRP": lambda config: bool(
+        config.extensions.get("dpvs") and config.vrrp_instances
+    ),
 }
 
 
@@ -50,8 +61,8 @@ def rejection_reason(options: Options, before: LoadedConfig, ready: LoadedConfig
     # A saved configuration ran before, in spite of its errors.
     if not ready.generation and (why := new_problems(options, before, ready)):
         return why
-    for name, title in FIXED_SETTINGS.items():
-        if getattr(before.config.global_defs, name) != getattr(ready.config.global_defs, name):
+    for title, value_of in FIXED_SETTINGS.items():
+        if value_of(before.config) != value_of(ready.config):
             return f"Cannot change {title} at a reload - please restart keepalive-py"
     return ""
 

@@ -393,6 +393,11 @@ async def test_timeouts_are_set_and_put_back(start: Start) -> None:
     rig = await start(text, kernel)
     during = await kernel.timeouts()
     assert (during.tcp, during.tcpfin, during.udp) == (7200, before.tcpfin, 10)
+    await rig.reload(config_of(text.replace(" udp 10", "")))
+    assert ((await kernel.timeouts()).tcp, (await kernel.timeouts()).udp) == (7200, before.udp)
+    await rig.reload(config_of(virtual_server(A)))
+    assert await kernel.timeouts() == before
+    await rig.reload(config_of(text))
     await rig.stop(keep_table=False)
     assert await kernel.timeouts() == before
 

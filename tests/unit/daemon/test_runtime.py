@@ -62,6 +62,8 @@ def test_nothing_may_not_follow(read: Callable[[str], LoadedConfig]) -> None:
         ("net_namespace blue\n", "network namespace"),
         ("net_namespace_ipvs blue\n", "IPVS network namespace"),
         ("instance blue\n", "instance name"),
+        ("use_pid_dir\n", "use_pid_dir"),
+        ("dpvs {\n}\n", "the dpvs block"),
         ("global_defs {\n nftables_ipvs blue\n}\n", "IPVS nftables table name"),
     ],
 )
