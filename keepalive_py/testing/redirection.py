@@ -77,7 +77,9 @@ class Redirection:
     def _perform(self, operation: Operation, check: CheckConfig, backend: Backend | None) -> Steps:
         if isinstance(operation, op.Calculate) and self._is_inline:
             return operation.function()
-        if isinstance(operation, op.Run) and not self._programs.allow(operation.script):
+        if isinstance(operation, op.Run) and (
+            self._sandbox.is_dead or not self._programs.allow(operation.script)
+        ):
             return op.Exit(status=0)
         if backend is not None:
             return (yield from _perform_at(backend, self._backends.blackhole, operation, check))

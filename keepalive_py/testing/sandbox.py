@@ -187,7 +187,10 @@ def _check_path(sandbox: Sandbox, path: Any, directory: int = FROM_DESCRIPTOR) -
     name = os.fsdecode(path)
     if directory != FROM_DESCRIPTOR:
         name = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), name)
-    if name == os.devnull or "__pycache__" in Path(name).parts:
+    is_bytecode = "__pycache__" in Path(name).parts or (
+        sys.pycache_prefix and name.startswith(sys.pycache_prefix)
+    )
+    if name == os.devnull or is_bytecode:
         return ""
     return "" if sandbox.owns_path(name) and not sandbox.is_dead else f"change {name}"
 
