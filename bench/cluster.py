@@ -19,6 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import structlog
 from isolated import isolate
@@ -104,7 +105,7 @@ async def measure(etcd: Etcd, directory: Path, nodes: int, servers: int) -> None
     print(f"a node reads {len(snapshot.items)} keys in {time.perf_counter() - started:.1f} s", end=", ")
     took, pause = await longest_pause(first.client.read())
     print(f"with {took:.1f} s of CPU time and pauses up to {pause * 1000:.0f} ms")
-    registrations = Registrations(StateDirectory(str(directory)), lambda: None)
+    registrations = Registrations(StateDirectory(str(directory)), AsyncMock(return_value={}))
     items = {name.removeprefix(SERVERS): item for name, item in snapshot.items.items()}
     took, pause = await longest_pause(registrations.update(items, is_complete=True))
     print(f"and applies them with {took:.1f} s of CPU time and pauses up to {pause * 1000:.0f} ms")

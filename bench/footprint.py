@@ -5,7 +5,8 @@
 Needs root and the history of git. Each program runs as a master and as a backup, with an advert every second.
 Figures are sums over the processes of a node. The start lasts until the node is BACKUP and has come to rest;
 the programs start in turn, and the figure is the median.
-Memory is read after a reload, when only the master runs: then it shares its pages with no second node.
+Memory is read when only the master runs: then it shares its pages with no second node. The first figure is
+that after a reload by signal, the second after `keepalive-ctl reload`, which loads the rest of the daemon.
 It still shares the file of the interpreter with this program, which lowers its PSS by 1.5 MB.
 Exit status 1: a figure is above its limit.
 """
@@ -35,7 +36,7 @@ from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
 
 RELEASE: Final = "fefd33a"
-MAX_MEMORY: Final = 30.0  # MB
+MAX_MEMORY, MAX_WHOLE_MEMORY = 36.0, 58.0  # MB
 MAX_IDLE_RATIO: Final = 4.0  # to keepalived
 MAX_START_RATIO: Final = 0.6  # to the release
 SETTLE_TIME: Final = 9.0  # s until the second burst of gratuitous ARP is over
@@ -56,13 +57,14 @@ class Figures(NamedTuple):
     master: float  # us/s
     backup: float
     memory: float  # MB
+    whole_memory: float
 
 
 class Node:
     def __init__(self, command: list[str], space: Namespace, directory: Path, priority: int) -> None:
         home = Path(tempfile.mkdtemp(dir=directory))
         (home / "conf").write_text(CONFIG.format(priority=priority))
-        self.log = home / "log"
+        self.log, self.control = home / "log", home / "control"
         words = [word.replace("HOME", str(home)) for word in command]
         words += ["-nlGP", f"-f{home}/conf", f"-p{home}/p", f"-r{home}/r", f"-c{home}/c"]
         with self.log.open("w") as log:
@@ -124,7 +126,12 @@ def measure(command: list[str], directory: Path, seconds: float, start: float) -
         master.child.send_signal(signal.SIGHUP)
         master.wait_for("Reloading")
         time.sleep(2)
-        return Figures(start, idle[0], idle[1], master.memory())
+        small = master.memory()
+        if master.control.exists():
+            ctl = Path(command[0]).with_name("keepalive-ctl")
+            subprocess.run([ctl, "--control", master.control, "reload"], check=True, capture_output=True)
+            time.sleep(2)
+        return Figures(start, idle[0], idle[1], small, master.memory())
 
 
 def main() -> int:
@@ -150,8 +157,15 @@ def main() -> int:
         MAX_IDLE_RATIO * theirs.master,
         MAX_IDLE_RATIO * theirs.backup,
         MAX_MEMORY,
+        MAX_WHOLE_MEMORY,
     )
-    titles = "CPU time of the start, ms", "idle master, us/s", "idle backup, us/s", "PSS, MB"
+    titles = (
+        "CPU time of the start, ms",
+        "idle master, us/s",
+        "idle backup, us/s",
+        "PSS, MB",
+        "PSS after `keepalive-ctl reload`, MB",
+    )
     print(f"| | keepalived | {RELEASE} | keepalive-py | limit |\n|---|--:|--:|--:|--:|")
     for title, *figures in zip(titles, theirs, release, ours, limits, strict=True):
         print(f"| {title} | {' | '.join(f'{each:.1f}' for each in figures)} |")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from keepalive_py.cluster.gateway import Gateway
@@ -55,10 +55,16 @@ class ClusterComponent(Component):
             return ()
         return (*self.membership.problems(), *self.membership.unreadable_keys())
 
-    async def wait_turn(self) -> None:
-        """Wait until this node may be upgraded."""
-        if self.membership is not None:
-            await self.membership.wait_turn()
+    async def wait_turn(self, check: Callable[[], Awaitable[str]]) -> str:
+        """Wait until this node may be upgraded. Anything can change meanwhile, so return what `check` objects
+        then, or ""."""
+        if self.membership is None:
+            return ""
+        membership = self.membership
+        await membership.wait_turn()
+        if why := await check():
+            await membership.give_up_turn()
+        return why
 
     async def close(self, *, keep_table: bool) -> None:
         await self._leave(is_stop=not keep_table)

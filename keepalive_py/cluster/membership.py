@@ -42,6 +42,7 @@ __all__ = ["Membership", "NodeParts"]
 PREFIX: Final = "/keepalive_py/"  # of the keys that each node follows; the name of the cluster comes next
 VERSIONS_PREFIX: Final = "/keepalive_py_versions/"
 CLOSE_TIMEOUT: Final = 1.0  # seconds
+UPGRADED: Final = "upgraded"  # the action in the maintenance lock
 POLL_INTERVAL: Final = 2.0  # seconds
 MAX_UPGRADE_TIME: Final = 60.0  # seconds until the next node may follow if this one does not return
 MAX_STOP_TIME: Final = 600.0  # seconds for which a stopped node keeps others from being drained
@@ -80,9 +81,8 @@ class Membership:
         self._overrides = ClusterOverrides(parts.overrides)
         self._lock = MaintenanceLock(self.node, parts.drain)
         limit = Limit(block.max_lease_removals, block.lease_removal_window)
-        self._registrations = Registrations(
-            parts.state, parts.configuration.update_pools, parts.health, limit
-        )
+        self._upgrade_waits = ""  # the reason
+        self._registrations = Registrations(parts.state, parts.configuration.offer_pools, parts.health, limit)
         self._nodes = Nodes()
         self._rollout = Rollout(
             block, self.node, ledger, self._versions, self._nodes, parts.switch, parts.state
@@ -119,6 +119,7 @@ class Membership:
 
     def on_configured(self) -> None:
         """Begin what needs the virtual servers and their checks."""
+        self._registrations.on_configured()
         if not self._is_configured:
             self._is_configured = True
             self._tasks += [
@@ -176,11 +177,9 @@ class Membership:
         elif self._presence.is_full:
             what = "etcd is full: it takes no override, version or registration"
             yield Problem("etcd_full", what, where, "database space exceeded", FULL_REMEDY)
-        for pool, why in self._configuration.refused_pools().items():
-            what = "the configuration does not accept the registered servers: the pool stays as it is"
-            yield Problem(
-                "pool_refused", what, f"pool {pool}", why, "deregister the server that does not fit"
-            )
+        if self._upgrade_waits:
+            what, remedy = "an upgrade waits for another node", "it goes on when that node is back in service"
+            yield Problem("upgrade_waiting", what, where, self._upgrade_waits, remedy)
         yield from self._rollout.problems()
         yield from self._registrations.problems()
 
@@ -255,18 +254,24 @@ class Membership:
 
         An upgrade interrupts nothing, so a lost etcd does not prevent it."""
         outage = self._lock.outage
-        is_logged = False
         while outage is None or outage.node != self.node:
             try:
-                await self.begin_outage("upgraded", "the system", "", MAX_UPGRADE_TIME, force=False)
-                return
+                await self.begin_outage(UPGRADED, "the system", "", MAX_UPGRADE_TIME, force=False)
+                break
             except ApiError as error:
                 if error.code != NODE_OUT:
-                    return
-                if not is_logged:
+                    break
+                if not self._upgrade_waits:
                     log.info(f"Upgrade waits: {error.message}")
-                    is_logged = True
+                self._upgrade_waits = error.message
             await asyncio.sleep(POLL_INTERVAL)
+        self._upgrade_waits = ""
+
+    async def give_up_turn(self) -> None:
+        """Release the lock of an upgrade that is refused after all."""
+        outage = self._lock.outage
+        if outage is not None and (outage.node, outage.action) == (self.node, UPGRADED):
+            await self.end_outage()
 
     async def end_outage(self) -> None:
         """Release the maintenance lock, if this node has it."""

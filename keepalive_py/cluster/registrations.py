@@ -19,18 +19,19 @@ import json
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from typing import Final, TypeVar
 
 from keepalive_py.cluster.decisions.lapses import Health, Lapses, Limit, settle
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.saved_pools import read_lapses, read_registered, write_lapses, write_registered
+from keepalive_py.cluster.saved_lapses import read_lapses, write_lapses
 from keepalive_py.config.blocks.cluster import NAME
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.problem import Problem
-from keepalive_py.sources.registered import INCLUDED
+from keepalive_py.sources.registered import EMPTY_POOL, PoolTexts
 from keepalive_py.system import log
+from keepalive_py.system.saved_pools import read_pools, write_pools
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable
 from keepalive_py.system.switch_interval import TimeSlice
@@ -58,20 +59,20 @@ real_server {address} {port} {{
     }}
 }}
 """
-EMPTY_POOL: Final = "allow_empty\n"
 
+T = TypeVar("T")
 # Returns what the checks of this node say about these servers.
 HealthOf = Callable[[Collection[Endpoint]], Mapping[Endpoint, Health]]
 
 
 class Registrations:
-    """The known servers are in files of the state directory, so that a restart finds them without etcd.
-    `on_pools` is called when these files have changed."""
+    """`offer` applies pools, and returns those that the configuration refuses, with the reason. The others go
+    to the state directory, so that a restart finds them without etcd."""
 
     def __init__(
         self,
         state: StateDirectory,
-        on_pools: Callable[[], None],
+        offer: Callable[[PoolTexts], Awaitable[dict[str, str]]],
         health: HealthOf = lambda servers: dict.fromkeys(servers, Health.UNUSED),
         limit: Limit = Limit(100, 0),  # noqa: B008  it is frozen
     ) -> None:
@@ -83,25 +84,39 @@ class Registrations:
         self._leases: dict[str, str] = {}  # of deleted keys, until etcd has said whether they are alive
         self._replay_from = 0  # revision of the first change that this node has missed
         self._state = state
-        self._on_pools = on_pools
+        self._offer = offer
+        self._accepted = PoolTexts({}, {})
+        self._refused: dict[str, str] = {}
         self._health = health
         self._limit = limit
-        self._is_changed = False  # since the files were written
+        self._is_changed = False  # since the last offer
         self._saved_lapses: dict[str, Lapses] = {}
         self._wake = asyncio.Event()
         self._has_leases = asyncio.Event()
 
     async def load(self) -> None:
         """Read the servers that were known before."""
-        self.servers = await asyncio.to_thread(read_saved, self._state)
+        self._accepted = await asyncio.to_thread(read_pools, self._state)
+        self.servers = await asyncio.to_thread(servers_of, self._accepted)
         self._saved_lapses = await asyncio.to_thread(read_lapses, self._state)
         for pool, lapses in self._saved_lapses.items():
             # The checks have not run for a while, so a failure starts anew.
             kept = {name: None for name in lapses.kept if name in self.servers}
             self.lapses[pool] = Lapses(kept, lapses.removed)
-        self._is_changed = await asyncio.to_thread(has_blank_file, self._state)
+        self._is_changed = b"" in self._accepted.files.values()  # as earlier releases wrote an empty pool
+
+    def on_configured(self) -> None:
+        """Offer refused pools again: they may fit now."""
+        if self._refused:
+            self._is_changed = True
+            self._wake.set()
 
     def problems(self) -> Iterator[Problem]:
+        for pool, why in self._refused.items():
+            what = "the configuration does not accept the registered servers: the pool stays as it is"
+            yield Problem(
+                "pool_refused", what, f"pool {pool}", why, "deregister the server that does not fit"
+            )
         for pool, lapses in self.lapses.items():
             if lapses.kept:
                 names = [name.partition("/")[2] for name in list(lapses.kept)[:MAX_NAMED]]
@@ -245,9 +260,20 @@ class Registrations:
         if lapses != self._saved_lapses:
             await asyncio.to_thread(write_lapses, self._state, lapses)
             self._saved_lapses = lapses
-        if servers is not None and await asyncio.to_thread(save_pools, self._state, servers):
-            log.info(f"Cluster: {len(servers)} real servers are registered")
-            self._on_pools()
+        if servers is not None and self._state:
+            await self._apply_pools(await asyncio.to_thread(texts_of, servers, self._accepted.files))
+
+    async def _apply_pools(self, wanted: PoolTexts) -> None:
+        refused, before = await self._offer(wanted), self._accepted
+        for pool, why in refused.items() - self._refused.items():
+            log.logger.error(f"Cluster: pool {pool} stays as it is: {why}", kind="pool_refused")
+        self._refused = refused
+        self._accepted = PoolTexts(
+            merged(wanted.files, before.files, refused), merged(wanted.values, before.values, refused)
+        )
+        if self._accepted != before:
+            await asyncio.to_thread(write_pools, self._state, self._accepted)
+            log.info(f"Cluster: {len(self.servers)} real servers are registered")
 
 
 def pool_of(name: str) -> str:
@@ -265,17 +291,12 @@ def is_deregistration(item: Item) -> bool:
     return before.lease == NO_LEASE
 
 
-def has_blank_file(state: StateDirectory) -> bool:
-    """Earlier releases wrote nothing into the file of an empty pool."""
-    return any(state.read(f"{INCLUDED}/{name}") == b"" for name in state.names(INCLUDED))
-
-
-def read_saved(state: StateDirectory) -> dict[str, str]:
-    """Return the JSON texts of the saved servers, by POOL/ADDRESS:PORT."""
+def servers_of(pools: PoolTexts) -> dict[str, str]:
+    """Return the JSON texts of the servers, by POOL/ADDRESS:PORT."""
     return {
         f"{pool}/{Endpoint(parse_address(server['address']), server['port'])}": json.dumps(server)
-        for pool, servers in read_registered(state).items()
-        for server in servers
+        for pool, text in pools.values.items()
+        for server in json.loads(text)
     }
 
 
@@ -303,17 +324,21 @@ def parse_server(text: str) -> Endpoint:
     return Endpoint(parse_address(address.strip("[]")), int(port))
 
 
-def save_pools(state: StateDirectory, servers: Mapping[str, str]) -> bool:
-    """Write the files, and return whether they are on the disk."""
+def texts_of(servers: Mapping[str, str], known: Iterable[str] = ()) -> PoolTexts:
+    """Return the pools of these servers. Those of the `known` pools that have none are empty."""
     pools: dict[str, list[str]] = {}
     for name in sorted(servers):
-        pools.setdefault(name.partition("/")[0], []).append(servers[name])
-    included = {f"{pool}.conf": "".join(map(format_block, texts)).encode() for pool, texts in pools.items()}
-    for name in {*included, *state.names(INCLUDED)}:
-        file, content = f"{INCLUDED}/{name}", included.get(name, EMPTY_POOL.encode())
-        if state.read(file) != content:
-            state.write(file, content)
-    return write_registered(state, pools)
+        pools.setdefault(pool_of(name), []).append(servers[name])
+    files = {pool: "".join(map(format_block, texts)).encode() for pool, texts in pools.items()}
+    values = {
+        pool: f"[{', '.join(texts)}]" for pool, texts in pools.items()
+    }  # faster than to encode them again
+    return PoolTexts({**dict.fromkeys(known, EMPTY_POOL), **files}, values)
+
+
+def merged(new: Mapping[str, T], old: Mapping[str, T], refused: Collection[str]) -> dict[str, T]:
+    kept = {pool: text for pool, text in old.items() if pool in refused}
+    return kept | {pool: text for pool, text in new.items() if pool not in refused}
 
 
 def format_block(text: str) -> str:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, Protocol
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.response_cache import ResponseCache
+from keepalive_py.sources.registered import PoolTexts
 
 Json = dict[str, Any]
 
@@ -112,8 +113,5 @@ class Configurations(Protocol):
     async def rollback(self, number: int) -> Json:
         """Reload with a saved generation instead of the files."""
 
-    def update_pools(self) -> None:
-        """Give the running configuration the registered servers of now."""
-
-    def refused_pools(self) -> dict[str, str]:
-        """Return the pools whose change the running configuration does not accept, with the reason."""
+    async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
+        """Apply registered servers. Return the pools that the configuration refuses, with the reason."""

@@ -41,7 +41,6 @@ from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
 from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (see below)
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
-from keepalive_py.daemon.reload.pool_update import PoolUpdates
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
@@ -110,8 +109,7 @@ class Assembly:
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         self._settings = KernelSettings(dataplane)
         self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
-        pools = PoolUpdates(reloader)
-        requests = ConfigRequests(reloader, pools)
+        requests = ConfigRequests(reloader)
 
         # The virtual addresses.
         modules = host.create_module_keeper(state, lambda: balancer.on_change())
@@ -192,7 +190,6 @@ class Assembly:
             balancer.flow_expiry,
             cluster_drains,
             bound,
-            pools,
             self._beside,
             cluster,  # after the overrides, which it changes
             IgnoredSettings(running, dataplane.service_options),

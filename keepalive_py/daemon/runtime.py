@@ -18,6 +18,7 @@ import errno
 import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.model import Config
@@ -37,7 +38,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status.dump_files import DumpFiles
 from keepalive_py.daemon.stored_data import StoredData
-from keepalive_py.daemon.upgrade_requests import UpgradeRequests
+from keepalive_py.daemon.upgrade_requests import UpgradeRequests, upgrade_obstacle
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.node.component import Node
 from keepalive_py.notify.boundary_scripts import run_boundary_script
@@ -115,7 +116,7 @@ class DaemonRuntime:
             self.systemd.failed(number or 1)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
         self.start_task(self.reloader.run(), "reload")
-        self.start_task(self.upgrades.serve(self.reloader, self.wait_turn), "upgrade")
+        self.start_task(self.upgrades.serve(self.upgrade_obstacle), "upgrade")
         self.start_task(self.notify_watchdog(), "watchdog")
         self.start_task(reap_orphans(), "orphans")
         if self.options.dump_config:
@@ -174,7 +175,7 @@ class DaemonRuntime:
             auto_priority=AutoPriority(host.set_priority),
             notifier=notifier,
             watch=ConfigWatch(self.reload_requested.set, enabled=self.options.watch),
-            stored_data=StoredData(self.state, self.paths.control),
+            stored_data=StoredData(self.state, self.paths.control, self.history),
             control_socket=ControlSocketService(
                 self.api_backend, self.paths.control, self.options.control_group
             ),
@@ -258,10 +259,11 @@ class DaemonRuntime:
         await assembly.components.refresh()
         return assembly.dumps
 
-    async def wait_turn(self) -> None:
-        """Return when no other node of the cluster is upgraded."""
-        if self.assembly is not None:
-            await self.assembly.cluster.wait_turn()
+    async def upgrade_obstacle(self) -> str:
+        """Return why an upgrade is refused, or "" when no other node of the cluster is upgraded any more."""
+        check = partial(upgrade_obstacle, self.reloader)
+        why = await check()
+        return why if why or self.assembly is None else await self.assembly.cluster.wait_turn(check)
 
     # ------------------------------------------------------------ signals
 

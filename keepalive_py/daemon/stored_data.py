@@ -1,4 +1,4 @@
-"""The directories of stored data: which files in them cannot be read, and which daemon they belong to."""
+"""The directories of stored data: which files cannot be read or written, and which daemon they belong to."""
 
 from __future__ import annotations
 
@@ -11,17 +11,22 @@ from typing import TYPE_CHECKING, ClassVar, Final, cast
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload import generations
+from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.problem import Problem
+from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import unreadable_files
+from keepalive_py.system.tasks import cancel_and_wait
 
 if TYPE_CHECKING:
     from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 
 __all__ = ["Owner", "StoredData", "owner_of"]
 
+RETRY_INTERVAL: Final = 2.0  # seconds
+MAX_NAMED: Final = 5  # files in a problem
 OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
 
 
@@ -43,10 +48,35 @@ def owner_of(directory: StateDirectory) -> Owner | None:
 class StoredData(Component):
     name: ClassVar[str] = "stored data"
 
-    def __init__(self, state: StateDirectory, control: str | None) -> None:
+    def __init__(self, state: StateDirectory, control: str | None, history: ConfigHistory) -> None:
+        self._state = state
+        self._history = history
+        self._retries: asyncio.Task[None] | None = None
         self._owner = Owner(os.path.abspath(control) if control else "", state.path)
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
+
+    async def prepare(self, config: Config) -> None:
+        loop = asyncio.get_running_loop()
+        self._state.on_failure = lambda: loop.call_soon_threadsafe(self._retry_later)
+        self._retry_later()
+
+    def _retry_later(self) -> None:
+        if self._state.unsaved and (self._retries is None or self._retries.done()):
+            self._retries = asyncio.create_task(self._retry(), name=self.name)
+
+    async def _retry(self) -> None:
+        while self._state.unsaved:
+            await asyncio.sleep(RETRY_INTERVAL)
+            await asyncio.to_thread(self._state.retry)
+            await self._history.retry()
+        log.info("The state directory is up to date again")
+
+    async def close(self, *, keep_table: bool) -> None:
+        self._state.on_failure = lambda: None
+        await cancel_and_wait([self._retries] if self._retries else [])
+        if self._state.unsaved:
+            await asyncio.to_thread(self._state.retry)
 
     async def configure(self, config: Config) -> None:
         block = cast("BgpAnnouncer | None", next(iter(config.extensions.get("bgp_announcer", ())), None))
@@ -59,6 +89,14 @@ class StoredData(Component):
             directory.save(OWNER, asdict(self._owner))
 
     def problems(self) -> Iterator[Problem]:
+        if names := sorted(self._state.unsaved.copy()):
+            yield Problem(
+                "state_not_saved",
+                "a restart would find an older state",
+                where=self._state.path,
+                evidence=f"{', '.join(names[:MAX_NAMED])}: {self._state.error}",
+                remedy="make room, and let only the daemon's user write to the directory",
+            )
         for file in unreadable_files([*self._directories, self._announcer_directory]):
             yield Problem(
                 "stored_data_unreadable",

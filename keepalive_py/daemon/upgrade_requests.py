@@ -19,19 +19,13 @@ class UpgradeRequests:
         self.is_accepted = False
         self._stopping = stopping
 
-    async def serve(self, reloader: Reloader, wait_turn: Callable[[], Awaitable[None]]) -> None:
-        """Refuse an upgrade if the new program or the present configuration has errors.
-
-        `wait_turn` returns when no other node of the cluster is upgraded."""
+    async def serve(self, obstacle: Callable[[], Awaitable[str]]) -> None:
         while not self.is_accepted:
             await self.requested.wait()
             self.requested.clear()
             log.info("Upgrading ...")
             try:
-                why = await _obstacle(reloader)
-                if not why:
-                    with log.guard("the cluster"):
-                        await wait_turn()
+                why = await obstacle()
             except Exception as error:  # the boundary: a bug must not end the load balancer
                 log.internal_error("upgrade", error)
                 continue
@@ -42,7 +36,8 @@ class UpgradeRequests:
                 self._stopping.set()
 
 
-async def _obstacle(reloader: Reloader) -> str:
+async def upgrade_obstacle(reloader: Reloader) -> str:
+    """Return an error of the new program or of the present files, or ""."""
     why = ""
     with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
         why = reloader.rejection_reason(await reloader.load())

@@ -9,10 +9,11 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.snmp.tree import Column, Setter, Tree
+from keepalive_py.snmp.tree import Column, Setter, Tree, Undo
 from keepalive_py.system import log
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.wire import agentx
@@ -49,14 +50,14 @@ class Requests:
     def __init__(self, subtrees: Sequence[Subtree]) -> None:
         self.subtrees = sorted(subtrees, key=lambda subtree: subtree.root)
         self._changes: list[tuple[Setter, Any, int, int]] = []  # with the row, the new and the old value
-        self._written = 0
+        self._undos: list[Undo] = []  # of the changes that are committed
         self._time_slice = TimeSlice()
 
     async def answer(self, header: Header, data: bytes) -> bytes:
         """Return the response, or b"" if there is none."""
         await self._time_slice.checkpoint()
         if header.pdu == Pdu.CLEANUP_SET:
-            self._changes, self._written = [], 0
+            self._changes, self._undos = [], []
             return b""
         if header.flags & agentx.HAS_CONTEXT:
             return agentx.response(header, error=Error.UNSUPPORTED_CONTEXT)
@@ -65,7 +66,7 @@ class Requests:
         except KeepaliveError as error:
             log.warning(f"SNMP: a request fails: {error}")
             if header.pdu == Pdu.COMMIT_SET:
-                return agentx.response(header, (), Error.COMMIT_FAILED, self._written + 1)
+                return agentx.response(header, (), Error.COMMIT_FAILED, len(self._undos) + 1)
             failure = Error.UNDO_FAILED if header.pdu == Pdu.UNDO_SET else Error.GENERAL
             return agentx.response(header, (), failure, 1)
 
@@ -80,17 +81,16 @@ class Requests:
                 single, repetitions = payload.numbers("HH")
                 found = await self._bulk(payload.ranges(), single, repetitions)
             case Pdu.TEST_SET:
-                self._changes, self._written = [], 0
+                self._changes, self._undos = [], []
                 for index, wanted in enumerate(payload.variables(), 1):
                     if error := await self._test(wanted):
                         return agentx.response(header, (), error, index)
             case Pdu.COMMIT_SET:
-                for setter, row, new, _ in self._changes:
-                    await setter.write(row, new)
-                    self._written += 1
+                for setter, row, new, old in self._changes:
+                    self._undos.append(await setter.write(row, new) or partial(setter.write, row, old))
             case Pdu.UNDO_SET:
-                for setter, row, _, old in reversed(self._changes[: self._written]):
-                    await setter.write(row, old)
+                while self._undos:
+                    await self._undos.pop()()
             case _:
                 return agentx.response(header, error=Error.GENERAL)
         return agentx.response(header, found)

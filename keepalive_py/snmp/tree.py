@@ -17,11 +17,15 @@ Content = int | float | str | bytes | IPv4Address | IPv6Address | None  # None: 
 Columns = Mapping[int, tuple[Type, Callable[[R], Content]]]
 
 
+Undo = Callable[[], Awaitable[object]]
+
+
 class Setter(NamedTuple):
-    """Changes an integer. `allowed` returns the values that a row takes. `write` raises KeepaliveError."""
+    """Changes an integer. `allowed` returns the values that a row takes. `write` raises KeepaliveError. It
+    returns how to undo the change, unless writing the former number does that."""
 
     allowed: Callable[[Any], Container[int]]
-    write: Callable[[Any, int], Awaitable[None]]
+    write: Callable[[Any, int], Awaitable[Undo | None]]
 
 
 class Column(NamedTuple):

@@ -12,7 +12,7 @@ from typing import Any
 
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.sources.registered import TemplateInputs
+from keepalive_py.sources.registered import TemplateInputs, is_pool_file
 
 __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 
@@ -20,8 +20,7 @@ __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 @dataclass(frozen=True)
 class ConfigSnapshot:
     """`main` and `extra`: the first paths that were read; `texts` and `problems`: the result for each
-    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`; they are
-    not saved."""
+    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`."""
 
     main: str
     extra: str | None = None
@@ -42,6 +41,14 @@ class ConfigSnapshot:
             digest.update(text)
         return digest.hexdigest()[:16]
 
+    def digest_without_pools(self, state_directory: str) -> str:
+        """Hash what operators have written. Registered servers are live state, and change by themselves."""
+        texts = {path: text for path, text in self.texts.items() if not is_pool_file(path, state_directory)}
+        if self.inputs is not None:
+            texts.pop(self.main, None)
+            texts |= {path: _encoded(text) for path, text in self.inputs.texts.items()}
+        return self.digest if texts == self.texts else ConfigSnapshot(self.main, texts=texts).digest
+
     def as_json(self) -> dict[str, Any]:
         """Convert to JSON values. Bytes that are not UTF-8 become lone surrogates."""
         return {
@@ -50,6 +57,7 @@ class ConfigSnapshot:
             "texts": {path: _decoded(text) for path, text in self.texts.items()},
             "problems": {path: problem.name for path, problem in self.problems.items()},
             "matches": {pattern: list(paths) for pattern, paths in self.matches.items()},
+            "inputs": self.inputs and self.inputs._asdict(),
         }
 
     @classmethod
@@ -61,6 +69,7 @@ class ConfigSnapshot:
             texts={path: _encoded(text) for path, text in value["texts"].items()},
             problems={path: SourceProblem[name] for path, name in value["problems"].items()},
             matches={pattern: tuple(map(str, paths)) for pattern, paths in value["matches"].items()},
+            inputs=TemplateInputs(**inputs) if (inputs := value.get("inputs")) else None,
         )
 
 

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-__all__ = ["ALLOW_EMPTY", "INCLUDED", "Pools", "TemplateInputs", "is_empty_used"]
+__all__ = [
+    "ALLOW_EMPTY", "EMPTY_POOL", "INCLUDED", "PoolTexts", "Pools", "TemplateInputs", "is_empty_used",
+    "is_pool_file",
+]  # fmt: skip
 
 INCLUDED: Final = "registered"  # directory of the files that a virtual server can include
+EMPTY_POOL: Final = b"allow_empty\n"  # such a file without servers
 ALLOW_EMPTY: Final = "\nglobal_defs {\n    allow_empty\n}\n"  # ends a text that was made from an empty pool
 
 
@@ -24,6 +29,21 @@ class Pools(dict[str, list[dict[str, Any]]]):
 def is_empty_used(pools: Pools) -> bool:
     """Not a method, which would hide a pool of the same name from templates."""
     return pools._is_empty_used
+
+
+class PoolTexts(NamedTuple):
+    """By pool: the file to include, and the servers as JSON for templates. An empty one has only the file."""
+
+    files: Mapping[str, bytes]
+    values: Mapping[str, str]
+
+
+def is_pool_file(path: str, state_directory: str) -> bool:
+    """Tell whether a path or pattern is in the directory of the pools."""
+    directory = os.path.dirname(path)
+    return bool(state_directory) and (
+        os.path.realpath(directory) == os.path.realpath(f"{state_directory}/{INCLUDED}")
+    )
 
 
 class TemplateInputs(NamedTuple):

@@ -4,8 +4,9 @@ The directory is `--state-directory`, else the one in $STATE_DIRECTORY, which sy
 (systemd.exec(5)). Without either nothing is saved, as with keepalived.
 
 Files are replaced as a whole, so a reader finds the old or the new content, also after a power cut. Errors
-are logged once and not raised: `stored_files` has the rules for damaged files. All methods block (a write
-waits for the disk), so call them from a thread where the event loop must not wait.
+are logged once and not raised: `stored_files` has the rules for damaged files, and `retry` repeats failed
+writes. All methods block (a write waits for the disk), so call them from a thread where the event loop must
+not wait.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class StateDirectory:
         self.path = os.path.abspath(path) if path else ""
         self.warn = warn
         self._logged = LogOnce()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self.unsaved: dict[str, bytes] = {}  # the content of the files whose last write has failed
+        self.error = ""  # why
+        self.on_failure: Callable[[], object] = lambda: None  # called in the thread of the write
 
     def __bool__(self) -> bool:
         return bool(self.path)
@@ -85,8 +89,21 @@ class StateDirectory:
                 write_atomic(file, content, durable=True)
             except OSError as error:
                 self._log_error(error)
+                self.unsaved[name], self.error = content, str(error.strerror)
+                self.on_failure()
                 return False
+            self.unsaved.pop(name, None)
         return True
+
+    def update(self, name: str, content: bytes) -> None:
+        """Write a file unless it has this content."""
+        if name in self.unsaved or self.read(name) != content:
+            self.write(name, content)
+
+    def retry(self) -> None:
+        with self._lock:
+            for name, content in list(self.unsaved.items()):
+                self.write(name, content)
 
     def read(self, name: str) -> bytes | None:
         if not self.path:
@@ -114,6 +131,7 @@ class StateDirectory:
     def remove(self, name: str) -> None:
         if self.path:
             with self._lock, contextlib.suppress(OSError):
+                self.unsaved.pop(name, None)
                 set_aside(self._file(name))
                 os.unlink(self._file(name))
 

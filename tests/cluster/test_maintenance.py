@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
+from unittest.mock import AsyncMock
 
 import pytest
 from lab.cluster_nodes import SERVERS, Nodes
 from lab.etcd import Etcd
 from until import until
+
+from keepalive_py.system import upgrade
 
 ANNOUNCER = "bgp_announcer { }\n"
 
@@ -96,3 +100,18 @@ async def test_an_undrain_without_etcd_frees_the_lock_later(nodes: Nodes, etcd: 
     assert await first.ctl("undrain", "--node") == 0
     etcd.start()
     await until(lambda: second.membership.status()["maintenance"] is None)
+
+
+async def test_an_upgrade_that_has_waited_is_checked_again(nodes, monkeypatch):
+    monkeypatch.setattr(upgrade, "obstacle", AsyncMock(return_value=""))
+    first, second = [await nodes.start(name) for name in ("lvs1", "lvs2")]
+    await first.membership.wait_turn()
+    await until(lambda: second.membership.status()["maintenance"])
+    refusal = asyncio.create_task(second.daemon.runtime.upgrade_obstacle())
+    await until(lambda: [each.kind for each in second.membership.problems()] == ["upgrade_waiting"])
+    await asyncio.to_thread(os.unlink, second.daemon.runtime.options.config_file)
+    await first.membership.end_outage()
+
+    assert "no such file" in await asyncio.wait_for(refusal, 30)
+    assert list(second.membership.problems()) == []
+    await until(lambda: first.membership.status()["maintenance"] is None)

@@ -1,15 +1,22 @@
 """A registration changes its pool and nothing else, and lost leases do not drain a healthy pool."""
 
 import asyncio
+import errno
 import json
 import socket
 import subprocess
 import sys
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from structlog.testing import capture_logs
 from until import until
 
 from keepalive_py.cluster import registrations
+from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.system import state_directory
+from keepalive_py.system.saved_pools import read_registered
 
 KEYS = "/keepalive_py/web/servers/"
 SERVICE = "virtual_server 192.0.2.%d 80 {\n lb_kind NAT\n protocol TCP\n lb_algo wrr\n delay_loop 0.2\n%s}\n"
@@ -66,6 +73,85 @@ async def test_an_empty_pool_a_bad_server_and_an_edit_do_not_concern_other_pools
     await nodes.stop()
     node = await start(nodes, form, "shop", "test")
     assert [service.quorum_up for service in node.daemon.runtime.balancer.services] == [True, False]
+
+
+FORMS = pytest.mark.parametrize("form", [INCLUDE, LOOP], ids=["include", "template"])
+
+
+def edit(node, old, new):
+    options = node.daemon.runtime.options
+    path = Path(options.template or options.config_file)
+    path.write_text(path.read_text().replace(old, new))
+
+
+@FORMS
+async def test_a_refused_pool_blocks_neither_a_reload_nor_the_start(nodes, etcd, port, form):
+    etcd.control("put", f"{KEYS}shop/127.0.0.1:{port}", "{}")
+    node = await start(nodes, form, "shop")
+    await until(lambda: pools(node) == [[1]])
+    etcd.control("put", f"{KEYS}shop/[::1]:{port}", "{}")
+    await until(lambda: problems(node) == ["pool_refused"])
+    edit(node, "wrr", "rr")
+    assert (await node.ctl("reload"), pools(node)) == (0, [[1]])
+    await nodes.stop()
+    node = await start(nodes, form, "shop")
+    assert pools(node) == [[1]]
+
+    await until(lambda: problems(node) == ["pool_refused"])
+    edit(node, "lb_kind NAT", "lb_kind TUN")  # which can change the family
+    assert (await node.ctl("reload"), pools(node)) == (0, [[1, 1]])
+    await until(lambda: problems(node) == [])
+
+
+@FORMS
+async def test_registrations_use_no_generation_and_are_not_rolled_back(nodes, etcd, port, form):
+    def history():
+        return [each.number for each in node.daemon.runtime.history.generations.all()]
+
+    node = await start(nodes, form, "shop")
+    etcd.control("put", f"{KEYS}shop/127.0.0.1:{port}", "{}")
+    await until(lambda: pools(node) == [[1]])
+    assert (await node.ctl("reload"), history()) == (0, [1])
+    edit(node, "wrr", "rr")
+    assert await node.ctl("reload") == 0
+    etcd.control("put", f"{KEYS}shop/127.0.0.2:{port}", "{}")
+    await until(lambda: pools(node) == [[1, 2]])
+    assert history() == [2, 1]
+
+    with capture_logs() as lines:
+        assert await node.ctl("config", "rollback", "1") == 0
+    assert [line["event"] for line in lines if line["event"].startswith("  ")] == [
+        "  ~ virtual_server 192.0.2.10 80 TCP: lb_algo rr -> wrr"
+    ]
+    etcd.control("del", f"{KEYS}shop/127.0.0.1:{port}")
+    await until(lambda: pools(node) == [[2]])
+    options = node.daemon.runtime.options
+    await nodes.stop()
+    (restarted,) = (await asyncio.to_thread(load_at_start, options)).config.virtual_servers
+    assert (restarted.scheduler, [str(rs.endpoint.address) for rs in restarted.real_servers]) == (
+        "wrr", ["127.0.0.2"]
+    )  # fmt: skip
+
+
+@FORMS
+async def test_pools_follow_etcd_while_the_disk_is_full(nodes, etcd, port, form, monkeypatch):
+    def kinds():
+        return [problem.kind for problem in node.daemon.runtime.components.problems()]
+
+    etcd.control("put", f"{KEYS}shop/127.0.0.1:{port}", "{}")
+    node = await start(nodes, form, "shop")
+    state = node.daemon.runtime.state
+    await until(lambda: "shop" in read_registered(state))
+    with monkeypatch.context() as full:
+        full.setattr(state_directory, "write_atomic", Mock(side_effect=OSError(errno.ENOSPC, "No space")))
+        etcd.control("put", f"{KEYS}shop/127.0.0.2:{port}", "{}")
+        etcd.control("del", f"{KEYS}shop/127.0.0.1:{port}")
+        await until(lambda: pools(node) == [[2]] and "state_not_saved" in kinds())
+        edit(node, "wrr", "rr")
+        assert (await node.ctl("reload"), pools(node)) == (0, [[2]])
+    await until(lambda: "state_not_saved" not in kinds() and node.daemon.runtime.history.current)
+    assert [server["address"] for server in read_registered(state)["shop"]] == ["127.0.0.2"]
+    assert b"127.0.0.2" in state.read("registered/shop.conf")
 
 
 async def test_servers_beyond_the_limit_stay_until_they_deregister(nodes, etcd, port, monkeypatch):

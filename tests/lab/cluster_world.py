@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import math
 import random
 import time
@@ -15,13 +16,14 @@ from unittest import mock
 from keepalive_py.cluster import follower, switch
 from keepalive_py.cluster.decisions.lapses import Health
 from keepalive_py.cluster.membership import Membership, NodeParts
-from keepalive_py.cluster.saved_pools import read_registered
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.control.backend import ReloadState
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
+from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import log, switch_interval
+from keepalive_py.system.saved_pools import read_registered
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
 from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
@@ -156,7 +158,7 @@ class Host:
         )
         self.membership = Membership(block, parts, ModelGateway(block, self._world.etcd, self.link))
         self.running = self._world.files[self.path]
-        self.update_pools()
+        self._use_pool(read_registered(self.state)["shop"])
         self.tasks = [asyncio.create_task(self._start(self.membership))]
 
     async def _start(self, membership: Membership) -> None:
@@ -204,8 +206,12 @@ class Host:
             self.running = text
         return {}
 
-    def update_pools(self) -> None:
-        self.pool = {server["address"] for server in read_registered(self.state)["shop"]}
+    async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
+        self._use_pool(json.loads(pools.values.get("shop", "[]")))
+        return {}
+
+    def _use_pool(self, servers: Iterable[Json]) -> None:
+        self.pool = {server["address"] for server in servers}
         self._world.on_pool(self)
 
     def _services(self) -> list[Any]:

@@ -11,7 +11,7 @@ import pytest
 from lab.box import OURS, THEIRS
 from lab.workbench import Workbench
 
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.wire import vrrp
 
 CENTREON = "/usr/lib/nagios/plugins/centreon_plugins.pl"
@@ -224,6 +224,24 @@ def test_a_weight_is_an_override_that_the_configured_weight_ends(ours):
     assert (ours.get(weight), ours.get(f"{K}.3.4.1.7.2.1")) == ("9", "1")
     ours.snmp("snmpset", weight, "i", "3")
     assert ours.control("overrides")["overrides"] == []
+
+
+def test_a_refused_set_leaves_the_override_of_an_operator(ours):
+    first, second = f"{K}.3.4.1.7.1.2", f"{K}.3.4.1.7.2.1"
+    service = ours.control("servers")["servers"][0]["service"]
+    ours.control("disable", "192.0.2.101:80", "--service", service, "--for", "1h", "--force")
+    before = ours.control("overrides")["overrides"]
+
+    assert "commitFailed" in ours.snmp("snmpset", first, "i", "7", second, "i", "0")
+
+    fields = "server", "service", "action", "by", "expires_at"
+    equal(
+        lambda: [[each[name] for name in fields] for each in ours.control("overrides")["overrides"]],
+        [[each[name] for name in fields] for each in before],
+        within=30,
+        what="the overrides",
+    )
+    ours.control("enable", "192.0.2.101:80", "--service", service)
 
 
 def test_a_set_that_would_empty_a_pool_is_undone_as_a_whole(ours):

@@ -32,7 +32,7 @@ from keepalive_py.health.service_state import ServiceState
 from keepalive_py.problem import Problem
 from keepalive_py.snmp.requests import Subtree
 from keepalive_py.snmp.subagent import DEFAULT_SOCKET, Subagent
-from keepalive_py.snmp.tree import Column, Setter, variables
+from keepalive_py.snmp.tree import Column, Setter, Undo, variables
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.vrrp import messages
@@ -159,7 +159,7 @@ class SnmpComponent(Component):
 
     # ------------------------------------------------------------ SET
 
-    async def _set_weight(self, row: Server, weight: int) -> None:
+    async def _set_weight(self, row: Server, weight: int) -> Undo:
         """Create an override on this node. The weight of the configuration ends it."""
         balancer, vs, endpoint = self._context.balancer, row.service.vs, row.config.endpoint
         request = {
@@ -168,6 +168,7 @@ class SnmpComponent(Component):
         }  # fmt: skip
         requests, present = OverrideRequests(balancer, None), balancer.overrides.overrides.of(vs, endpoint)
         is_own_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
+        store, before = balancer.overrides, dict(balancer.overrides.overrides.by_key)
         try:
             if is_own_weight and present is not None and present.by == BY:
                 await requests.delete(request, BY)
@@ -175,6 +176,17 @@ class SnmpComponent(Component):
                 await requests.create(request, BY)
         except ApiError as error:
             raise KeepaliveError(error.message) from None
+        after = store.overrides.by_key
+        added = after.keys() - before.keys()
+        replaced = [each for key, each in before.items() if key not in after or after[key].by == BY]
+
+        async def undo() -> None:
+            """Restore the overrides themselves: a weight does not tell who set it, nor until when."""
+            await store.delete([key for key in added if key in after and after[key].by == BY], BY)
+            if changed := [each for each in replaced if after.get(each.key) is not each]:
+                await store.put(*changed)
+
+        return undo
 
     async def _set_priority(self, row: Instance, priority: int) -> None:
         self._vrrp.adjust(row.router.name, priority=priority)

@@ -9,13 +9,13 @@ from keepalive_py.config.redact import redact
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.control.backend import ReloadState
-from keepalive_py.daemon.reload.pool_update import PoolUpdates
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
     rejection_reason,
     removal_limit_exceeded,
 )
 from keepalive_py.daemon.reload.reloader import MAX_SHOWN, Reloader
+from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system.gc_control import loading_config
 
 __all__ = ["ConfigRequests"]
@@ -28,9 +28,8 @@ Json = dict[str, Any]
 class ConfigRequests:
     """Implements `control.backend.Configurations`."""
 
-    def __init__(self, reloader: Reloader, pools: PoolUpdates) -> None:
+    def __init__(self, reloader: Reloader) -> None:
         self._reloader = reloader
-        self._pools = pools
 
     def reload_state(self) -> ReloadState:
         reloader = self._reloader
@@ -87,6 +86,7 @@ class ConfigRequests:
         if generation is None or snapshot is None:
             return None
         content = snapshot.as_json()
+        del content["inputs"]  # passwords in values cannot be recognized
         return {**generation.as_json(), **content, "texts": redact(content["texts"])}
 
     async def preview(self) -> Json:
@@ -121,11 +121,8 @@ class ConfigRequests:
         self._reloader.next_generation = number
         return await self._reload()
 
-    def update_pools(self) -> None:
-        self._pools.request()
-
-    def refused_pools(self) -> dict[str, str]:
-        return self._pools.refused
+    async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
+        return await self._reloader.offer_pools(pools)
 
     async def _reload(self) -> Json:
         finished, _ = await asyncio.wait((self._reloader.wait_reloaded(),), timeout=RELOAD_TIMEOUT)

@@ -91,9 +91,10 @@ class Generations:
     def add(
         self, capture: ConfigSnapshot, applied_at: float, services: int, servers: int, origin: str = "files"
     ) -> Generation | None:
-        """Save a new generation, unless it equals the newest. Returns None if it cannot be written."""
+        """Save a new generation, unless it equals the newest but for registered servers. Returns None if it
+        cannot be written."""
         newest = self.newest()
-        if newest is not None and newest.digest == capture.digest and self.texts(newest.number) is not None:
+        if newest is not None and self.is_same(newest, capture):
             return newest
         number = max(self._numbers(), default=0) + 1
         made = Generation(number, applied_at, capture.digest, services, servers, tuple(capture.texts), origin)
@@ -103,6 +104,16 @@ class Generations:
             return None
         self._forget_old()
         return made
+
+    def is_same(self, generation: Generation, capture: ConfigSnapshot) -> bool:
+        state = self.directory.path
+        digest = capture.digest_without_pools(state)
+        if digest == capture.digest != generation.digest:  # without pools the texts need not be read
+            return False
+        saved = self.texts(generation.number)
+        if saved is None or (saved.inputs is None) != (capture.inputs is None):
+            return False
+        return saved.digest_without_pools(state) == digest
 
     def pin(self) -> Pin | None:
         return self.directory.load(

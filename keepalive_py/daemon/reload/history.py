@@ -4,28 +4,20 @@ with."""
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.generations import Generation, Generations, Pin
-from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
+from keepalive_py.daemon.reload.pool_update import with_pools
 from keepalive_py.daemon.reload.reload_checks import new_problems, removal_limit_exceeded
 from keepalive_py.dataclasses import replace
-from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
+from keepalive_py.system.saved_pools import read_pools
 from keepalive_py.system.state_directory import StateDirectory, state_directory
 
-__all__ = ["ConfigHistory", "Load", "load_at_start", "load_generation"]
-
-
-class Load(Protocol):
-    """Loads the files or a saved configuration, as `loading.load` does."""
-
-    def __call__(
-        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
-    ) -> LoadedConfig: ...
+__all__ = ["ConfigHistory", "load_at_start", "load_generation"]
 
 
 def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
@@ -36,7 +28,8 @@ def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
     loaded = load(options, known=KnownBlocks())
     generations = Generations(state_directory(options, read_only=read_only), options.config_history)
     pin = generations.pin()
-    if pin is not None and pin.digest == loaded.capture.digest:
+    digests = loaded.capture.digest, loaded.capture.digest_without_pools(generations.directory.path)
+    if pin is not None and pin.digest in digests:
         why = f"an operator went back to generation {pin.generation}, and the files did not change since"
         pinned = load_generation(options, generations, pin.generation, loaded, why)
         return loaded if pinned is None else replace(pinned, pinned=True)
@@ -53,13 +46,16 @@ def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
 def load_generation(
     options: Options, generations: Generations, number: int, files: LoadedConfig, why: str, load: Load = load
 ) -> LoadedConfig | None:
-    """Return generation `number` to run instead of `files`; None if it cannot be used."""
+    """Return generation `number` to run instead of `files`, with today's registered servers; None if it
+    cannot be used."""
     snapshot = generations.texts(number)
     if snapshot is None:
         return None
     loaded = load(options, snapshot)
     if loaded.config is None:
         return None
+    if "cluster" in loaded.config.extensions:
+        loaded = with_pools(options, loaded, load, read_pools(generations.directory))
     watched = tuple(dict.fromkeys((*files.watched, *loaded.watched)))
     return replace(loaded, generation=number, instead_of=files, why=why, watched=watched, begun=files.begun)
 
@@ -71,17 +67,25 @@ class ConfigHistory:
         self.generations = Generations(directory, max_generations)
         self.current: Generation | None = None  # the running one
         self._directory = directory
+        self._last: tuple[LoadedConfig, float] | None = None
+        self._lock = asyncio.Lock()
 
     async def save(self, loaded: LoadedConfig, applied_at: float) -> None:
         """Save the configuration that runs now."""
-        if self._directory and loaded.config is not None:
-            with log.guard("the configuration history"):
-                self.current = await asyncio.to_thread(self._add, loaded, loaded.config, applied_at)
+        self._last = loaded, applied_at
+        async with self._lock:
+            if self._directory and loaded.config is not None:
+                with log.guard("the configuration history"):
+                    self.current = await asyncio.to_thread(self._add, loaded, loaded.config, applied_at)
+
+    async def retry(self) -> None:
+        if self.current is None and self._last is not None:
+            await self.save(*self._last)
 
     def _add(self, loaded: LoadedConfig, config: Config, applied_at: float) -> Generation | None:
         files = loaded.instead_of
-        pinned = loaded.pinned and files is not None
-        self.generations.set_pin(Pin(loaded.generation, files.capture.digest) if pinned and files else None)
+        digest = files.capture.digest_without_pools(self._directory.path) if files and loaded.pinned else ""
+        self.generations.set_pin(Pin(loaded.generation, digest) if digest else None)
         services = config.virtual_servers
         servers = sum(len(vs.real_servers) for vs in services)
         return self.generations.add(loaded.capture, applied_at, len(services), servers, loaded.origin)

@@ -10,7 +10,7 @@ import pwd
 import socket
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from keepalive_py import dataclasses
 from keepalive_py.checkers import REGISTRY
@@ -92,6 +92,14 @@ class LoadedConfig:
     def exit_status_at_start(self) -> int:
         """The exit status if the configuration cannot run: 6 if a file is missing, else 2."""
         return EXIT_CONFIG if self.files and not self.lacks_a_file else EXIT_NO_CONFIG
+
+
+class Load(Protocol):
+    """Loads the files or a saved configuration, as `load` does."""
+
+    def __call__(
+        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+    ) -> LoadedConfig: ...
 
 
 def load(

@@ -13,9 +13,10 @@ from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.history import ConfigHistory, Load, load_generation
-from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
+from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import create_flag_file, write_config_copy, write_diagnostics
+from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
     rejection_reason,
@@ -26,6 +27,7 @@ from keepalive_py.daemon.status import dump
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
+from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import log, log_setup
 from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.late_imports import ProgramReplaced
@@ -95,7 +97,7 @@ class Reloader:
         self.confirmed = ""  # digest of the configuration that may remove more than `--max-removals`
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
-        self.on_reloaded: Callable[[], None] = lambda: None
+        self._pools: PoolTexts | None = None  # the latest offer; the disk may be behind it
         self._balancer: LoadBalancer | None = None
         self._reloads = 0  # without a load balancer, which counts them otherwise
         self._grow_for = grow_for
@@ -142,7 +144,6 @@ class Reloader:
             self._systemd.ready("reload failed: internal error")
         finally:
             self.is_reloading = False
-            self.on_reloaded()
             for done in waiting:
                 if not done.done():
                     done.set_result(None)
@@ -152,18 +153,30 @@ class Reloader:
         self._report_running()
         self._watch.start(self.running.loaded)
         await self._save(self.running.loaded)
-        self.on_reloaded()
 
     async def _save(self, loaded: LoadedConfig) -> None:
         if self._balancer is not None:
             await self._balancer.save_owned(self.running.config)
         await self.history.save(loaded, self.applied_at)
 
-    async def apply_pools(self, loaded: LoadedConfig) -> None:
-        """Continue with the running configuration and other registered servers."""
-        await self._log_changes(loaded)
-        await self.activate(loaded)
-        await self._save(loaded)
+    async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
+        """Change the pools of the running configuration, and return those that it refuses, with the reason.
+
+        This is no reload: the files and a refusal of them do not count, and it uses no generation."""
+        async with self.lock:
+            self._pools, self.is_reloading = pools, True
+            try:
+                update = PoolUpdate(self.options, self.running.loaded, self.load_config, pools)
+                with loading_config():
+                    loaded = await asyncio.to_thread(update.load)
+                if loaded is not None:
+                    await self._log_changes(loaded)
+                    await self.activate(loaded)
+                    if self._balancer is not None:
+                        await self._balancer.save_owned(self.running.config)
+            finally:
+                self.is_reloading = False
+        return update.refused
 
     # ------------------------------------------------------------ reload
 
@@ -196,6 +209,12 @@ class Reloader:
             return await asyncio.to_thread(self._load)
 
     def _load(self) -> LoadedConfig:
+        loaded = self._load_texts()
+        if self._pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
+            return loaded
+        return with_pools(self.options, loaded, self.load_config, self._pools)
+
+    def _load_texts(self) -> LoadedConfig:
         number, self.next_generation = self.next_generation, 0
         files = self.load_config(self.options, known=self.running.loaded.known or KnownBlocks())
         if not number:

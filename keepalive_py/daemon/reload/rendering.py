@@ -80,7 +80,7 @@ def main() -> None:
         texts, pools = json.load(sys.stdin)
         registered.update((pool, json.loads(text)) for pool, text in pools.items())
     elif request["state_directory"]:
-        from keepalive_py.cluster.saved_pools import read_registered
+        from keepalive_py.system.saved_pools import read_registered
         from keepalive_py.system.state_directory import StateDirectory
 
         registered = read_registered(StateDirectory(request["state_directory"], read_only=True))

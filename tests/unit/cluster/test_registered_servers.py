@@ -8,12 +8,12 @@ import pytest
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.registrations import SERVER, format_server, save_pools
-from keepalive_py.cluster.saved_pools import read_registered
+from keepalive_py.cluster.registrations import SERVER, format_server, texts_of
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.sources.template import rendered
+from keepalive_py.system.saved_pools import read_pools, read_registered, write_pools
 from keepalive_py.system.state_directory import StateDirectory
 
 
@@ -43,6 +43,10 @@ def test_a_registration_cannot_write_other_lines_of_a_configuration(name: str, v
 def test_the_key_decides_the_address() -> None:
     text = Keys(SERVER, format_server).read("web/[2001:db8::1]:80", '{"address": "::", "zone": "a"}')
     assert text == '{"address": "2001:db8::1", "zone": "a", "port": 80, "weight": 1}'
+
+
+def save_pools(state, servers):
+    write_pools(state, texts_of(servers, read_pools(state).files))
 
 
 def test_servers_are_sorted_and_saved(tmp_path: Path) -> None:

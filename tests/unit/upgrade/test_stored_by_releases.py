@@ -21,7 +21,6 @@ from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.cluster import ledger, maintenance, nodes, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.position import Position
-from keepalive_py.cluster.saved_pools import read_registered, write_registered
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
@@ -34,6 +33,7 @@ from keepalive_py.kernel import address_ownership
 from keepalive_py.node.drains import Drains
 from keepalive_py.sessions.replication.members import ClusterMembers
 from keepalive_py.system import upgrade
+from keepalive_py.system.saved_pools import read_registered, write_pools
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored_files import unreadable_files
 from keepalive_py.vrrp import handover
@@ -192,7 +192,7 @@ async def test_the_status_names_an_unreadable_file(mock_daemon, tmp_path):
 
 def test_a_pool_can_have_the_name_of_the_marker(tmp_path):
     state, server = StateDirectory(str(tmp_path)), {"address": "10.0.0.1", "port": 80, "weight": 1}
-    write_registered(state, {"format_version": [json.dumps(server)]})
+    write_pools(state, registrations.texts_of({"format_version/10.0.0.1:80": json.dumps(server)}))
     assert read_registered(state) == {"format_version": [server]}
 
 

@@ -1,18 +1,19 @@
-"""The registered real servers in the state directory, for templates and for a start without etcd."""
+"""The registered real servers in the state directory: a file for each pool to include, and one for templates.
+
+They hold only what the configuration has accepted, so a start without etcd can rely on them.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
 from typing import Final
 
-from keepalive_py.cluster.decisions.lapses import Lapses
 from keepalive_py.net import parse_address
-from keepalive_py.sources.registered import Pools
+from keepalive_py.sources.registered import INCLUDED, Pools, PoolTexts
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-__all__ = ["read_lapses", "read_registered", "write_lapses", "write_registered"]
+__all__ = ["read_pools", "read_registered", "write_pools"]
 
 
 class PoolsFormat(Format):
@@ -28,7 +29,6 @@ class PoolsFormat(Format):
 
 
 FILE: Final = PoolsFormat("registered.json", 2)
-LAPSES: Final = Format("registered_lapses.json", 1)
 
 
 def read_registered(state: StateDirectory) -> Pools:
@@ -38,30 +38,21 @@ def read_registered(state: StateDirectory) -> Pools:
     return pools
 
 
-def write_registered(state: StateDirectory, pools: Mapping[str, Sequence[str]]) -> bool:
-    """Write servers that are JSON texts already: to join them is faster than to encode them again."""
-    marked, separator = {f"{FILE.marker} {FILE.version}": (), **pools}, ",\n"
-    parts = [f"{json.dumps(pool)}: [{separator.join(texts)}]" for pool, texts in marked.items()]
-    return state.write(FILE.name, f"{{{', '.join(parts)}}}\n".encode())
+def read_pools(state: StateDirectory) -> PoolTexts:
+    files = {name.removesuffix(".conf"): state.read(f"{INCLUDED}/{name}") for name in state.names(INCLUDED)}
+    return PoolTexts(
+        {pool: text for pool, text in files.items() if text is not None},
+        {pool: json.dumps(servers) for pool, servers in read_registered(state).items()},
+    )
 
 
-def read_lapses(state: StateDirectory) -> dict[str, Lapses]:
-    return state.load(LAPSES, _parse_lapses) or {}
-
-
-def write_lapses(state: StateDirectory, pools: Mapping[str, Lapses]) -> bool:
-    value = {pool: {"kept": list(each.kept), "removed": each.removed} for pool, each in pools.items()}
-    return state.save(LAPSES, {"pools": value})
-
-
-def _parse_lapses(saved: Json) -> dict[str, Lapses]:
-    return {
-        pool: Lapses(
-            {typed(name, str): None for name in value["kept"]},
-            {name: float(at) for name, at in value["removed"].items()},
-        )
-        for pool, value in saved["pools"].items()
-    }
+def write_pools(state: StateDirectory, pools: PoolTexts) -> None:
+    """The state directory repeats a write that fails."""
+    for pool, text in pools.files.items():
+        state.update(f"{INCLUDED}/{pool}.conf", text)
+    marked = {f"{FILE.marker} {FILE.version}": "[]", **pools.values}
+    parts = [f"{json.dumps(pool)}: {text}" for pool, text in marked.items()]
+    state.update(FILE.name, f"{{{', '.join(parts)}}}\n".encode())
 
 
 def _parse(saved: Json) -> list[tuple[str, Json]]:
