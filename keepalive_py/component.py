@@ -24,6 +24,9 @@ class Component:
 
     Order at start and reload: `prepare`, then the IPVS table changes, then `configure`. Order at stop:
     `release`, then the table is emptied (unless it is kept), then `close`.
+
+    Between `prepare` and `configure`, services and table belong to neither configuration. A component that
+    judges them keeps its last verdict meanwhile.
     """
 
     name: ClassVar[str]

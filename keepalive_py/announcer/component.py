@@ -90,6 +90,7 @@ class Announcer(Component):
         block = block_of(config)
         if self.task is not None:
             await self.task.withdraw_except(() if block is None else vips_of(config, block))
+            self.task.vips.hold()
 
     async def configure(self, config: Config) -> None:
         block = block_of(config)

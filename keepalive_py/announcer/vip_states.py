@@ -13,7 +13,7 @@ from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusRe
 from keepalive_py.announcer.vips import Vip, vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
-from keepalive_py.health.eligibility import Eligibility, Tristate, VipStatus, eligibility
+from keepalive_py.health.eligibility import Eligibility, ServiceStatus, Tristate, VipStatus, eligibility
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
@@ -38,6 +38,7 @@ class VipStates:
         self._services = self._status_reader()
         self._eligibilities: dict[Address, Eligibility] = {}
         self._leaving: dict[Address, Drain] = {}
+        self._held: dict[Address, list[ServiceStatus]] = {}
 
     def _status_reader(self) -> ServiceStatusReader:
         return ServiceStatusReader(
@@ -53,6 +54,7 @@ class VipStates:
         self._services = self._status_reader()
         self._vips = vips_of(config, block, self._source.fwmarks())
         self._leaving.clear()
+        self._held.clear()
         timing = Timing(
             block.announce_after, block.withdraw_after, block.hold_down, block.half_life, block.drain_time
         )
@@ -61,6 +63,10 @@ class VipStates:
             policy = known.get(address) or self._new_policy(address, timing, present.get(address))
             policy.timing = timing
             self.policies[address] = policy
+
+    def hold(self) -> None:
+        """Keep the status of the services until the next configuration. Uplinks and drains still count."""
+        self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
 
     def _new_policy(self, address: Address, timing: Timing, state: VipState | None) -> VipPolicy:
         if state is None:
@@ -109,7 +115,8 @@ class VipStates:
     ) -> bool:
         vip, policy = self._vips[address], self.policies[address]
         obstacle = self._node.obstacles.get(address, "")
-        status = VipStatus(self._services.services(vip), vip.at_least, uplinks, required, obstacle)
+        services = self._held[address] if self._held else self._services.services(vip)
+        status = VipStatus(services, vip.at_least, uplinks, required, obstacle)
         result = self._eligibilities[address] = eligibility(status)
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)

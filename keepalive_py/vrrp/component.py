@@ -106,6 +106,9 @@ class VrrpComponent(Component):
     def is_active(self) -> bool:
         return self._worker is not None
 
+    async def prepare(self, config: Config) -> None:
+        self._trackers.hold_services()
+
     async def reload_obstacle(self, config: Config) -> str:
         starts_process = self._worker is None and build_settings(config, "").is_used
         return late_imports.obstacle() if starts_process else ""

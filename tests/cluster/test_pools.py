@@ -98,8 +98,8 @@ async def test_a_refused_pool_blocks_neither_a_reload_nor_the_start(nodes, etcd,
     assert pools(node) == [[1]]
 
     await until(lambda: problems(node) == ["pool_refused"])
-    edit(node, "lb_kind NAT", "lb_kind TUN")  # which can change the family
-    assert (await node.ctl("reload"), pools(node)) == (0, [[1, 1]])
+    edit(node, form % "shop", "real_server 127.0.0.9 80 {\n}\n")  # now any pool fits
+    assert (await node.ctl("reload"), pools(node)) == (0, [[9]])
     await until(lambda: problems(node) == [])
 
 

@@ -291,13 +291,15 @@ class Reloader:
         self._credentials.replace(loaded.policy)
         _reopen_log_files()
         await self.components.prepare(config)
-        if self._balancer is not None:
-            await self._balancer.reload(loaded)
-        else:
-            self.running.replace(loaded)
-            self._reloads += 1
-        self.applied_at = time.time()
-        await self.components.configure(config)
+        try:
+            if self._balancer is not None:
+                await self._balancer.reload(loaded)
+            else:
+                self.running.replace(loaded)
+                self._reloads += 1
+            self.applied_at = time.time()
+        finally:  # the components hold their verdicts until then
+            await self.components.configure(self.running.config)
         await self._event_log.write_down()
         self._report_running()
 

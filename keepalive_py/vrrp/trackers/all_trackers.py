@@ -92,6 +92,10 @@ class AllTrackers:
             if value is not None:
                 self._set("file", name, value)
 
+    def hold_services(self) -> None:
+        """Keep the results of the virtual servers until the next configuration."""
+        self._tracked_services = frozenset()
+
     def evaluate_services(self) -> None:
         """Update the virtual servers that are a condition of mastership. One name may stand for several."""
         if not self._tracked_services:

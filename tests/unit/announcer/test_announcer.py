@@ -153,7 +153,7 @@ async def test_changing_errors_of_a_routing_daemon_are_logged_a_few_times(
 
     monkeypatch.setattr(bird, "Client", Garbled)
     said: list[str] = []
-    monkeypatch.setattr(log, "warning", said.append)
+    monkeypatch.setattr(log, "warning", lambda text, **_: said.append(text))
     config = CONFIG.format(directory=tmp_path).replace(
         "announce_after 0", f"announce_after 0\n routing_daemon bird {tmp_path}/bird.ctl\n poll 0.5"
     )

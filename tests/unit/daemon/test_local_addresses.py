@@ -52,7 +52,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
 @pytest.fixture
 def warned(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     said: list[str] = []
-    monkeypatch.setattr(log, "warning", said.append)
+    monkeypatch.setattr(log, "warning", lambda text, **_: said.append(text))
     return said
 
 

@@ -22,6 +22,6 @@ def test_only_what_was_asked_for_is_missed(dropped, vmacs, effects, monkeypatch)
 
     lines = []
     monkeypatch.setattr(firewall, "NfTables", missing)
-    monkeypatch.setattr(firewall.log, "warning", lines.append)
+    monkeypatch.setattr(firewall.log, "warning", lambda text, **_: lines.append(text))
     firewall.Firewall().write("keepalived", SimpleNamespace(dropped=dropped, vmacs=vmacs))
     assert [line.rpartition(": ")[2] for line in lines] == effects
