@@ -281,6 +281,8 @@ class Daemon(Faults, Expectations):
             return
         if self._was_started:
             self._note("start")
+            if self.runtime.environment is not self.environment:  # after `kill`
+                self.environment.booted_at = asyncio.get_running_loop().time()
             self.runtime = self.runtime.successor(self.environment)
         self._was_started = True
         Threads.of(asyncio.get_running_loop())

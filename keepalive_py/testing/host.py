@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import shlex
 from collections.abc import Callable, Iterable, Sequence
@@ -71,6 +72,7 @@ class InProcessEnvironment:
     records: Records = field(default_factory=Records)
     switch: Switch = field(default_factory=Switch)
     number: int = 1
+    booted_at: float = -math.inf  # on the clock of the loop; long ago, unless the test has cut the power
 
     def __post_init__(self) -> None:
         self.sandbox.add_path(self.directory)
@@ -253,6 +255,7 @@ class SimulatedHost(Host):
         self.vrrp_process = SimulatedVrrpProcess(
             title, record, on_start, machine,
             lambda family, kind, protocol: RawSocket(environment.switch, node, machine, protocol),
+            environment.booted_at,
         )  # fmt: skip
         return self.vrrp_process
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import errno
-import functools
 import os
 import re
 import socket
@@ -33,15 +32,18 @@ from keepalive_py.system import atomic_write
 
 __all__ = ["Sandbox", "current_sandbox", "inside", "is_loopback"]
 
-# The names that pytest and `tempfile` give to what they create in the directory for temporary files.
-TEMPORARY_NAME: Final = re.compile(r"pytest-of-.*|tmp[a-z0-9_]{8}.*|.*[-_.][a-z0-9_]{8}")
+# The default names of pytest and `tempfile` in the directory for temporary files. They count even if the
+# hook has not seen their creation.
+TEMPORARY_NAME: Final = re.compile(r"pytest-of-.*|tmp[a-z0-9_]{8}.*")
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 SOCKET_TYPE_MASK: Final = 0xF
 IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 PLAIN_PROTOCOLS: Final = (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)
+TEMPORARY_EVENTS: Final = ("tempfile.mkdtemp", "tempfile.mkstemp")
 FROM_DESCRIPTOR: Final = -1  # as family of a socket, and as `dir_fd`: none
 
 _current: Final[ContextVar[Sandbox | None]] = ContextVar("sandbox", default=None)
+_created: Final[set[Path]] = set()  # by the tests, with `tempfile`
 
 
 class Sandbox:
@@ -120,8 +122,6 @@ def current_sandbox() -> Sandbox | None:
 @contextlib.contextmanager
 def inside(sandbox: Sandbox | None) -> Iterator[None]:
     """Run the body, and all that it starts, in a sandbox. None: in none, as the test itself."""
-    if sandbox is not None:
-        _install_hook()
     token = _current.set(sandbox)
     try:
         yield
@@ -142,6 +142,8 @@ def _addresses_of(host: str) -> list[Address]:
 
 
 def _is_temporary(path: Path) -> bool:
+    if not _created.isdisjoint((path, *path.parents)):
+        return True
     try:
         base = Path(tempfile.gettempdir()).resolve()
         name = path.relative_to(base).parts[0]
@@ -288,6 +290,8 @@ def _is_child(pid: int) -> bool:
 
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
     rule = RULES.get(event)
+    if event in TEMPORARY_EVENTS and current_sandbox() is None:
+        _created.add(Path(os.path.realpath(os.fsdecode(arguments[0]))))
     if rule is None or (sandbox := current_sandbox()) is None:
         return
     with inside(None):
@@ -298,6 +302,4 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
         raise PermissionError(errno.EACCES, f"the test kit does not let the daemon {action}")
 
 
-@functools.cache
-def _install_hook() -> None:
-    sys.addaudithook(_on_event)
+sys.addaudithook(_on_event)

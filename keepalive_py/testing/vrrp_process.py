@@ -22,10 +22,11 @@ class SimulatedVrrpProcess(WorkerProcess):
 
     def __init__(
         self, title: str, on_message: OnMessage, on_start: Callable[[], None], machine: Machine,
-        open_socket: OpenSocket,
+        open_socket: OpenSocket, booted_at: float,
     ) -> None:  # fmt: skip
         super().__init__(title, "", on_message, on_start)
         self._machine = machine
+        self._booted_at = booted_at
         self._open_socket = open_socket
         self._inbox: asyncio.Queue[object] = asyncio.Queue()
         self._core: VrrpCore | None = None
@@ -61,7 +62,7 @@ class SimulatedVrrpProcess(WorkerProcess):
 
         # The test changes the machine from outside of the daemon's sandbox.
         kernel = MachineKernel(self._machine, lambda function: loop.call_soon(function, context=context))
-        core = self._core = VrrpCore(send, kernel, self._open_socket)
+        core = self._core = VrrpCore(send, kernel, self._open_socket, lambda: loop.time() - self._booted_at)
         while not isinstance(message := await self._inbox.get(), messages.Stop):
             with log.guard(self.title):
                 core.handle(message)

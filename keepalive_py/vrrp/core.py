@@ -10,7 +10,7 @@ from keepalive_py.vrrp.adverts.sockets import OpenSocket
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.protocol.states import RouterState, Statistics
-from keepalive_py.vrrp.routers.speaker import Speaker
+from keepalive_py.vrrp.routers.speaker import Speaker, read_uptime
 from keepalive_py.vrrp.routers.status import describe_instances, details, links, set_routes
 
 __all__ = ["VrrpCore"]
@@ -20,10 +20,16 @@ class VrrpCore:
     """The routers and their interfaces, and what the messages of the main process do with them. They reach
     the host through `kernel` and `open_socket` alone. `send` takes messages for the main process."""
 
-    def __init__(self, send: Callable[[object], None], kernel: Kernel, open_socket: OpenSocket) -> None:
+    def __init__(
+        self,
+        send: Callable[[object], None],
+        kernel: Kernel,
+        open_socket: OpenSocket,
+        uptime: Callable[[], float] = read_uptime,
+    ) -> None:
         self.send = send
         self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), kernel)
-        self.speaker: Speaker = Speaker(self.interfaces, self._notify, open_socket)
+        self.speaker: Speaker = Speaker(self.interfaces, self._notify, open_socket, uptime)
 
     def handle(self, message: object) -> None:
         if isinstance(message, messages.Heartbeat):

@@ -34,6 +34,10 @@ LAST_PRIORITY: Final = 1
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 
 
+def read_uptime() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
 class Speaker:
     """`interfaces` sets addresses, `notify` sends messages to the main process."""
 
@@ -42,7 +46,9 @@ class Speaker:
         interfaces: InterfaceState,
         notify: Callable[[object], None],
         open_socket: OpenSocket = socket.socket,
+        uptime: Callable[[], float] = read_uptime,
     ) -> None:
+        self._uptime = uptime
         self.interfaces = interfaces
         self.notify = notify
         self.settings = VrrpSettings()
@@ -76,7 +82,7 @@ class Speaker:
         renamed = {old: new for new, old in former.items() if old != new}
         if is_first:
             delay = max((router.startup_delay for router in settings.routers), default=0.0)
-            since_boot = time.clock_gettime(time.CLOCK_BOOTTIME)
+            since_boot = self._uptime()
             self.starts_at = (
                 saved["starts_at"] if saved else now + max(delay, settings.boot_delay - since_boot)
             )

@@ -12,6 +12,7 @@ import re
 import socket
 import ssl
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -263,12 +264,17 @@ async def test_the_test_itself_is_free(mock_daemon, outside):
 
 def test_temporary_directories_are_the_tests_own_and_other_paths_are_not(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    for name in ("tmpab12cd_3", "keepalived", "pytest-of-me"):
+    for name in ("tmpab12cd_3", "keepalived_trackers", "keepalived", "pytest-of-me"):
         (tmp_path / name).mkdir(0o700)
     (tmp_path / "tmpab12cd_3/link").symlink_to(tmp_path / "keepalived")
-    own = ("tmpab12cd_3/file", "pytest-of-me/pytest-1/test/file")
-    others = ("maintenance", "keepalived/file", "tmpab12cd_3/link/file", "tmpab12cd_3/../maintenance")
-    assert [Sandbox().owns_path(tmp_path / name) for name in (*own, *others)] == [True] * 2 + [False] * 4
+    own = ("tmpab12cd_3/file", "pytest-of-me/pytest-1/test/file", tempfile.mkdtemp(prefix="mine") + "/file")
+    others = (
+        "maintenance",
+        "keepalived_trackers/file",
+        "tmpab12cd_3/link/file",
+        "tmpab12cd_3/../maintenance",
+    )
+    assert [Sandbox().owns_path(tmp_path / name) for name in (*own, *others)] == [True] * 3 + [False] * 4
     assert Sandbox([tmp_path / "keepalived"]).owns_path(tmp_path / "keepalived/file")
     with pytest.raises(ValueError, match="is no address"):
         Sandbox(["127.0.0.1:eighty"])

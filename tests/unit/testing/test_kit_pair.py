@@ -129,6 +129,14 @@ async def test_a_killed_node_does_nothing_more_and_starts_afresh(started):
     await node.expect_service("TCP 192.0.2.11:80", {"10.0.0.1:80": 1})
 
 
+async def test_the_delay_after_a_boot_counts_only_after_a_power_cut(started):
+    pair = await started(config(before="global_defs {\n vrrp_delay_after_boot 4000\n}"))
+    await pair["a"].kill()
+    await pair["a"].start()
+    await pair.expect_holder(VIP, "b", within=4, lasting=60)
+    assert await pair["a"].states() == {"V": "INIT"}
+
+
 TRACKERS = {
     "script": ('vrrp_script it {\n script "/bin/check"\n interval 2\n fall 2\n}', 2, 4),
     "process": ("vrrp_track_process it {\n process haproxy\n quorum 3\n terminate_delay 2\n}", 2, 3),
