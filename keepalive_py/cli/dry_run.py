@@ -14,10 +14,10 @@ from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.dataplane import IPVS, NFTABLES, agent_of, choose
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
-from keepalive_py.diagnosis.host import Host
 from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.lifecycle import start
+from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.plan.desired import desired
 from keepalive_py.plan.diff import diff

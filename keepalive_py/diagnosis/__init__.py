@@ -7,9 +7,11 @@
 | `services`, `report` | what is examined, and the result |
 | `blockers` | what certainly keeps a service from being forwarded |
 | `config_checks`, `node_checks`, `half_open` | what the configuration, the kernel and the connections show |
-| `path_checks`, `mtu` | what the answers of the real servers show |
-| `host`, `ruleset`, `firewall` | reading routes and rules; what the rules do with a packet |
-| `packets`, `prober` | probes along the path of a forwarding method |
+| `watch`, `trace_checks` | what happens to the packets of real clients |
+| `path_checks`, `mtu`, `owners` | what the answers of real servers and other hosts show |
+| `suspects`, `evidence` | what may be wrong if no client comes; which findings the clients confirm |
+| `host`, `firewall` | reading settings; what the rules do with a packet |
+| `prober` | probes along the path of a forwarding method |
 
-Nothing here changes the host.
+Nothing here changes how the host treats a packet.
 """

@@ -26,7 +26,7 @@ FIRST_EPHEMERAL_PORT: Final = 32768
 class Conditions:
     """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
     `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`. `programs`: the
-    sockets for which `may_serve_clients` holds."""
+    sockets for which `may_serve_clients` holds. `used_locally`: services of which this node is a client."""
 
     absent: str = ""
     forwarding_off: frozenset[Family] = frozenset()
@@ -34,6 +34,7 @@ class Conditions:
     refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)
     has_ipvs: bool = False
     programs: frozenset[Listener] = frozenset()
+    used_locally: frozenset[ServiceKey] = frozenset()
 
 
 def may_serve_clients(listener: Listener) -> bool:
@@ -53,6 +54,11 @@ def translated_families(config: Config) -> set[Family]:
                 if vs.group is None:  # only a group can have both
                     break
     return families
+
+
+def is_shared(service: Service, programs: Iterable[Listener]) -> bool:
+    """Return whether a program listens on the address, which may be all that its clients want."""
+    return service.address is not None and any(program.takes(service.address) for program in programs)
 
 
 def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[ServiceKey, dict[type, str]]:
@@ -85,9 +91,9 @@ def unforwarded(
 
 def is_cut_off(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> bool:
     """Return whether the clients of these servers certainly fail. IPVS delivers requests without forwarding,
-    and UDP may need no answer."""
+    and UDP may need no answer; but the dataplane refuses FULLNAT then."""
     is_one_way = conditions.has_ipvs and service.key.protocol not in (Protocol.TCP, Protocol.SCTP)
-    return bool(cut_off) and not is_one_way
+    return bool(cut_off) and not (is_one_way and any(each.forwarding is Forwarding.NAT for each in cut_off))
 
 
 def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:

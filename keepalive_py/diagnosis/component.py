@@ -17,15 +17,16 @@ from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
-from keepalive_py.diagnosis.blockers import Conditions
+from keepalive_py.diagnosis.blockers import Conditions, is_shared
 from keepalive_py.diagnosis.config_checks import repaired_settings
-from keepalive_py.diagnosis.half_open import MIN_STUCK, HalfOpenTracker, read_sample, traffic_stamp
-from keepalive_py.diagnosis.host import Host
+from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
+from keepalive_py.diagnosis.host import local_programs
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.report import problems_of
 from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.listeners import LISTENING, Listener, listeners, own_inodes
+from keepalive_py.kernel.host_network import Host
+from keepalive_py.kernel.listeners import own_inodes
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.addresses import Fitness
@@ -80,6 +81,7 @@ class Diagnosis(Component):
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._tracker = HalfOpenTracker()
+        self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._stamp = ""  # of the traffic at the last sample
 
     async def configure(self, config: Config) -> None:
@@ -171,10 +173,11 @@ class Diagnosis(Component):
         conditions = Conditions(
             absent=self._outage or ("there is no dataplane" if self._missing else ""),
             forwarding_off=off,
+            used_locally=self._used_locally if off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
         if conditions != Conditions():
-            conditions = replace(conditions, programs=(await self._in_thread(_programs))[0])
+            conditions = replace(conditions, programs=(await self._in_thread(local_programs))[0])
         before = self._conditions
         if conditions == before and not is_new:
             return 0.0
@@ -243,7 +246,14 @@ class Diagnosis(Component):
     def _sample_connections(self) -> None:
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
-            self._tracker.update(read_sample(self._dataplane.name))
+            self._tracker.update(sample := read_sample(self._dataplane.name))
+            if sample and self._conditions is not None and self._conditions.forwarding_off:
+                with contextlib.closing(Host()) as host:
+                    self._used_locally |= {
+                        _tcp_key(each.virtual, each.virtual_port)
+                        for each in sample
+                        if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
+                    }
         self._stamp = stamp
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:
@@ -254,29 +264,27 @@ class Diagnosis(Component):
         return any(end.address == server for entry in by_mark if entry for end in entry.destinations)
 
 
-def _programs() -> frozenset[Listener]:
-    return frozenset(
-        each for kind in LISTENING for each in listeners(kind) if blockers.may_serve_clients(each)
-    )
-
-
 def _find_obstacles(
     config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
 ) -> tuple[list[Problem], Fitness]:
-    problems, reasons = [], []
+    suspected, reasons = [], []
     if conditions.forwarding_off:
         conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == "ipvs")
     with contextlib.closing(Host()) as host:
-        own = {each.ip for _, each in host.addresses} if conditions.forwarding_off else set()
+        own = host.own_addresses if conditions.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):
         cut_off = blockers.unforwarded(service, conditions, lambda each: each in own or each.is_loopback)
         if cut_off:
-            is_certain = blockers.is_cut_off(service, conditions, cut_off)
-            problems.append(blockers.forwarding_problem(service, is_certain=is_certain))
+            suspected.append((service, blockers.is_cut_off(service, conditions, cut_off)))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
     ours = own_inodes() if conditions.programs else set()
     programs = [each for each in conditions.programs if each.inode not in ours]
-    return merged(problems), blockers.fitness(reasons, ManagedAddresses(config), conditions.absent, programs)
+    fitness = blockers.fitness(reasons, ManagedAddresses(config), conditions.absent, programs)
+    problems = []
+    for service, is_cut_off in suspected:
+        may_be_unused = service.key in conditions.used_locally or is_shared(service, programs)
+        problems.append(blockers.forwarding_problem(service, is_certain=is_cut_off and not may_be_unused))
+    return merged(problems), fitness
 
 
 def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:
@@ -302,4 +310,7 @@ def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:
     evidence = (
         f"{len(stuck)} connections to {names} wait for their handshake, and no newer one has completed it"
     )
-    return Problem("half_open", "connections stay half open", str(key), evidence, "keepalive-ctl doctor")
+    remedy = (
+        "unless they are from false addresses: start these servers, and correct their route to the clients"
+    )
+    return Problem("half_open", "connections stay half open", str(key), evidence, remedy)

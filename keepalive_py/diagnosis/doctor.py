@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.config.blocks.toa import Toa
@@ -20,28 +21,30 @@ from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.diagnosis import blockers, mtu
 from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
-from keepalive_py.diagnosis.half_open import (
-    HALF_OPEN,
-    MIN_STUCK,
-    HalfOpenTracker,
-    Target,
-    read_sample,
-    target_of,
-)
+from keepalive_py.diagnosis.evidence import Evidence, weigh
+from keepalive_py.diagnosis.half_open import HALF_OPEN, MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample
+from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
 from keepalive_py.diagnosis.node_checks import NodeChecks
+from keepalive_py.diagnosis.owners import questions, second_owners
 from keepalive_py.diagnosis.path_checks import Path
 from keepalive_py.diagnosis.prober import Prober
 from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import Server, Service, services_of
+from keepalive_py.diagnosis.suspects import suspects
+from keepalive_py.diagnosis.trace_checks import Sighting, TraceChecks
+from keepalive_py.diagnosis.watch import watch
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.kernel.nft_tracer import Tracer
+from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.model import Session
 
 MAX_PROBED: Final = 128  # real servers of one run
+MAX_WATCHED: Final = 16  # services of one run
+TRACKED_CONNECTIONS: Final = "net/netfilter/nf_conntrack_count"
 SAMPLE_GAP: Final = 1.0  # s after which a handshake counts as stuck
 
 
@@ -64,14 +67,15 @@ class Examination:
 
 class Doctor:
     """Examines in the network namespace of the calling thread. `timeout` is the time for an answer, in
-    seconds; a run waits for it twice at most."""
+    seconds; a run waits for it three times at most. `wait` is that for the first client, or `client`."""
 
     def __init__(
-        self, config: Config, diagnostics: Sequence[Diagnostic], daemon: DaemonView | None, timeout: float
-    ) -> None:
+        self, config: Config, diagnostics: Sequence[Diagnostic], daemon: DaemonView | None, timeout: float,
+        wait: float = 0, client: Address | None = None,
+    ) -> None:  # fmt: skip
         self._config = config
         self._daemon = daemon
-        self._timeout = timeout
+        self._timeout, self._wait, self._client = timeout, wait, client
         self._dataplane = daemon.dataplane if daemon else DPVS if agent_of(config) else in_use()
         self._settings = [
             (virtual_server_at(config, at), each) for at, each in repaired_settings(diagnostics)
@@ -90,10 +94,16 @@ class Doctor:
         has_marks = self._dataplane == IPVS and FwmarkSettings.of(self._config.global_defs) is not None
         marks = allocate(self._config, NO_MARKS, self._table or {}) if has_marks else NO_MARKS
         examined = [
-            (service, Report(str(service.key), [*self._configuration(service), self._in_table(service)]))
+            (
+                replace(service, servers=service.servers + service.sorry),
+                Report(str(service.key), [*self._configuration(service), self._in_table(service)]),
+            )
             for service in services_of(self._config, virtual_servers, marks)
             if only is None or service.is_at(only)
         ]
+        for service, report in examined:
+            report.findings.append(self._client_address(service))
+            self._result.reports.append(report)
         if self._dataplane in (IPVS, NFTABLES):
             with contextlib.closing(NodeChecks(self._config, self._dataplane)) as checks:
                 self._examine_kernel(checks, examined)
@@ -101,9 +111,6 @@ class Doctor:
             self._result.gaps.append(
                 f"the packets of the dataplane {self._dataplane} do not pass this kernel"
             )
-        for service, report in examined:
-            report.findings.append(self._client_address(service))
-            self._result.reports.append(report)
         return self._result
 
     # ------------------------------------------------------------ the node
@@ -157,26 +164,66 @@ class Doctor:
         return failed(Step.TABLE, Problem("not_in_table", what, where, evidence, remedy, Severity.CRITICAL))
 
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
+        sightings = self._watch(checks, examined)
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
-        paths: list[tuple[Report, list[Path]]] = []
+        paths: list[list[Path]] = []
         budget = MAX_PROBED
         for service, report in examined:
             report.findings += [*checks.examine(service), self._forwarding(checks, service, conditions)]
             if len(service.servers) > budget:
                 note = f"one run probes {MAX_PROBED} real servers: name the service"
                 report.findings.append(untested(Step.SERVER, note))
-            paths.append((report, list(self._paths(checks, service, service.servers[:budget]))))
+            paths.append(list(self._paths(checks, service, service.servers[:budget])))
             budget -= min(budget, len(service.servers))
+        tracker, sample = self._probe(checks, examined, paths)
+        programs, by_address = local_programs(), _by_address(sample)
+        # Only conntrack lists the source that another NAT has given.
+        is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
+        tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
+        half_open = {each[:5] for each in tracker.stuck}
+        for service, report in examined:
+            address, seen = service.address, sightings.get(service.key, [])
+            packed = address.packed if address else None
+            sessions = list(_sessions_of(service, by_address.get(packed, [])))
+            served = {ip_address(each.client) for each, _ in sessions if each.state not in UNPROVEN}
+            stuck = [(ip_address(each.client), server) for each, server in sessions if each[:5] in half_open]
+            if not seen:
+                with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall has it
+                    translations = _sessions_of(service, tracked.get(packed, []))
+                    report.findings += suspects(checks, service, translations, has_served=bool(served))
+            report.is_seen = bool(served and not self._client) or any(each.is_complete for each in seen)
+            is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
+            is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
+            evidence = Evidence(
+                sightings=seen, served=served, stuck=stuck if len(stuck) >= MIN_STUCK else (),
+                is_named=self._client is not None,
+                may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
+            )  # fmt: skip
+            report.findings = weigh(service, report.findings, evidence)
+
+    def _watch(
+        self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
+    ) -> dict[ServiceKey, list[Sighting]]:
+        services = list({service.key: service for service, _ in examined[:MAX_WATCHED]}.values())
+        seen: dict[ServiceKey, list[Sighting]] = {}
+        note = f"none {f'from {self._client} ' if self._client else ''}has arrived in {self._wait:g} s"
+        note += ": connect while the doctor waits (--wait, --client)"
+        devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
+        is_tracked = not checks.has_ipvs or read_sysctl(TRACKED_CONNECTIONS) not in ("", "0")
+        is_tracked |= any(service.local for service in services)
         try:
-            prober = Prober()
-        except OSError as error:
-            self._result.gaps.append(f"cannot send probes: {error.strerror}; run this as root")
-            for _, report in examined:
-                report.findings.append(untested(Step.SERVER, "no probe could be sent"))
-            return
-        with contextlib.closing(prober):
-            self._probe(checks, prober, paths)
+            if services and self._wait:
+                drops, keys = rp_filter_drops(), [service.key for service in services]
+                tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
+                for each in watch(tracer, services, self._wait, self._timeout):
+                    seen.setdefault(each.service.key, []).append(TraceChecks(checks, each, drops).judge())
+        except (KeepaliveError, OSError) as error:
+            note = f"cannot watch packets: {error}; use tcpdump, and the counters of the firewall"
+        for index, (_, report) in enumerate(examined):
+            other = f"one run watches {MAX_WATCHED} services: name the service"
+            report.findings.append(untested(Step.CLIENT, note if index < MAX_WATCHED else other))
+        return seen
 
     def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
         if cut_off := blockers.unforwarded(service, conditions, checks.host.is_local):
@@ -200,7 +247,7 @@ class Doctor:
 
     def _client_address(self, service: Service) -> Finding:
         if all(server.forwarding is not Forwarding.FNAT for server in service.servers):
-            return passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
+            return untested(Step.CLIENT_ADDRESS, "only a client's packet shows whether its source is kept")
         if self._dataplane == DPVS:
             return untested(Step.CLIENT_ADDRESS, "DPVS sends it")
         kernel_sends = read_sysctl(SENDS_TOA)  # "" without the FULLNAT patches
@@ -230,40 +277,55 @@ class Doctor:
         serving = {end.address for end, each in entry.destinations.items() if each.weight} if entry else set()
         for server in servers:
             route = checks.host.route(server.endpoint.address)
-            if route is not None and not (server.forwarding is Forwarding.DR and route.gateway):
+            if route is not None:
                 is_spared = serving and server.endpoint.address not in serving
                 yield Path(
                     checks, service, server, route, Severity.WARNING if is_spared else Severity.CRITICAL
                 )
 
     def _probe(
-        self, checks: NodeChecks, prober: Prober, services: Sequence[tuple[Report, list[Path]]]
-    ) -> None:
-        paths = [path for _, of_service in services for path in of_service]
+        self,
+        checks: NodeChecks,
+        examined: Sequence[tuple[Service, Report]],
+        of_services: Sequence[list[Path]],
+    ) -> tuple[HalfOpenTracker, list[Session]]:
+        """Add the findings of the probes, and return the connections."""
+        paths = [path for of_service in of_services for path in of_service]
         tracker, first = HalfOpenTracker(), self._sample()
         tracker.update(first, is_baseline=True)
-        began = time.monotonic()
-        prober.run((path.direct for path in paths), self._timeout)
-        neighbours = checks.host.neighbours()
-        for path in paths:
-            path.plan(prober, neighbours)
-        questions = [path.question for path in paths if path.question]
-        prober.run((probe for path in paths for probe in path.probes), self._timeout, questions)
-        has_tunnels = any(path.method is Forwarding.TUN for path in paths)
-        if any(has_tunnels or session.state in HALF_OPEN for session in first):
-            prober.listen(began + SAMPLE_GAP - time.monotonic())
+        try:
+            prober = Prober()
+        except OSError as error:
+            self._result.gaps.append(f"cannot send probes: {error.strerror}; run this as root")
+            for _, report in examined:
+                report.findings.append(untested(Step.SERVER, "no probe could be sent"))
+            return tracker, first
+        with contextlib.closing(prober):
+            began = time.monotonic()
+            probed = (of_service[0].service for of_service in of_services if of_service)
+            asked = [each for service in probed for each in questions(checks.host, service)]
+            prober.run((path.direct for path in paths), self._timeout, asked)
+            neighbours = checks.host.neighbours()
+            for path in paths:
+                path.plan(prober, neighbours)
+            prober.run((probe for path in paths for probe in path.probes), self._timeout)
+            has_tunnels = any(path.method is Forwarding.TUN for path in paths)
+            if any(has_tunnels or session.state in HALF_OPEN for session in first):
+                prober.listen(began + SAMPLE_GAP - time.monotonic())
         last = self._sample()
         tracker.update(last)
-        for report, of_service in services:
+        for (service, report), of_service in zip(examined, of_services, strict=True):
+            if of_service:
+                report.findings += second_owners(checks.host, service, prober, neighbours)
             for path in of_service:
                 report.findings += path.findings(prober)
             if of_service and not report.has_failed:  # which would explain any connection that is stuck
                 report.findings += self._connections(prober, of_service, tracker, last)
-            report.weigh()
+        return tracker, last
 
-    def _sample(self) -> list[Session]:
+    def _sample(self, dataplane: str = "") -> list[Session]:
         try:
-            return read_sample(self._dataplane) if self._table else []
+            return read_sample(dataplane or self._dataplane) if self._table else []
         except (KeepaliveError, OSError) as error:
             self._result.gaps.append(f"cannot read the connections: {error}")
             return []
@@ -271,24 +333,34 @@ class Doctor:
     def _connections(
         self, prober: Prober, paths: Sequence[Path], tracker: HalfOpenTracker, sample: Sequence[Session]
     ) -> Iterator[Finding]:
-        stuck = [[each for each in tracker.stuck if _is_of(path, target_of(each))] for path in paths]
-        for path, own in zip(paths, stuck, strict=True):
-            completed = sum(count for target, count in tracker.completed.items() if _is_of(path, target))
-            if finding := path.way_back(prober, own, completed, sum(map(len, stuck)) >= MIN_STUCK):
+        for path in paths:
+            own = replace(path.service, servers=(path.server,))
+            stuck = [each for each, _ in _sessions_of(own, tracker.stuck)]
+            states = [each.state for each, _ in _sessions_of(own, sample)]
+            if finding := path.way_back(prober, stuck, sum(state not in UNPROVEN for state in states)):
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
-                states = [each.state for each in sample if _is_of(path, target_of(each))]
                 counters = self._counters.get(path.service.table_key)
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
 
 
-def _is_of(path: Path, target: Target) -> bool:
-    """Return whether TCP connections between these ends belong to a path."""
-    key, server = path.service.key, path.server.endpoint
-    if target[2] != server.address.packed or server.port not in (0, target[3]):
-        return False
-    if key.endpoint is None:
-        return True
-    is_address = target[0] == key.endpoint.address.packed and key.endpoint.port in (0, target[1])
-    return is_address and key.protocol is Protocol.TCP
+def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:
+    """Return the sessions of each virtual address; None has all."""
+    groups: dict[bytes | None, list[Session]] = {None: sessions}
+    for session in sessions:
+        groups.setdefault(session.virtual, []).append(session)
+    return groups
+
+
+def _sessions_of(service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
+    """Yield the TCP connections of a service, each with its server."""
+    virtual = service.key.endpoint
+    if virtual is not None:
+        packed, is_tcp = virtual.address.packed, service.key.protocol is Protocol.TCP
+        sessions = (each for each in sessions if is_tcp and each.virtual == packed)
+    servers = {(each.endpoint.address.packed, each.endpoint.port): each for each in reversed(service.servers)}
+    for each in sessions:
+        server = servers.get((each.server, each.server_port)) or servers.get((each.server, 0))
+        if server is not None and (virtual is None or virtual.port in (0, each.virtual_port)):
+            yield each, server

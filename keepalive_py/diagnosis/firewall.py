@@ -13,17 +13,35 @@ import operator
 import struct
 import sys
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.kernel.codecs.nft_rules import (
+    ACCEPT,
+    BREAK,
+    CONTINUE,
+    DROP,
+    GOTO,
+    JUMP,
+    RETURN,
+    BaseChain,
+    Change,
+    Fields,
+    Rule,
+    Set,
+    Table,
+    Verdict,
+    change_of,
+    decode_verdict,
+    number_in,
+    rule_name,
+)
 from keepalive_py.kernel.codecs.nftables import NFPROTO, attributes, text_of
 from keepalive_py.net import Address, Family, Protocol
 
-Fields = Mapping[int, bytes]
 Bytes = list[int | None]  # None: unknown
 
-DROP, ACCEPT, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, -1, -2, -3, -4, -5
 INVALID, ESTABLISHED, NEW = 1, 2, 8  # states of conntrack, as bits
 XT_NAT_STATES: Final = 0xC0
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
@@ -43,41 +61,9 @@ class Hook(enum.IntEnum):
     POSTROUTING = 4
 
 
-class Table(NamedTuple):
-    family: int
-    name: str
-
-
-class BaseChain(NamedTuple):
-    table: Table
-    name: str
-    hook: int
-    priority: int
-    policy: int
-
-
-class Rule(NamedTuple):
-    handle: int
-    expressions: Sequence[tuple[str, Fields]]
-
-
-class Verdict(NamedTuple):
-    code: int
-    chain: str = ""
-
-
-class Set(NamedTuple):
-    """`elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
-    intervals of a set that has them."""
-
-    key_length: int
-    elements: Mapping[bytes, Verdict | None]
-    bounds: Sequence[tuple[bytes, bool]] = ()
-
-
 class Ruleset(typing.Protocol):
     def base_chains(self) -> Sequence[BaseChain]:
-        """Return the filter chains of other programs."""
+        """Return the base chains of other programs."""
 
     def rules(self, table: Table, chain: str) -> Sequence[Rule]:
         """Return the rules of a chain in order."""
@@ -132,7 +118,7 @@ class Packet:
 
 
 class Drop(NamedTuple):
-    """The base chain that drops a packet, and the rule that does it, or "" for its policy."""
+    """The base chain that drops a packet, and the name of the rule or policy that does it."""
 
     base: BaseChain
     rule: str
@@ -140,19 +126,27 @@ class Drop(NamedTuple):
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
     """Return what certainly drops a packet at a hook, of the chains with a priority below `before`."""
-    for base in ruleset.base_chains():
-        if base.hook == hook and base.priority < before and base.table.family in (1, NFPROTO[packet.family]):
+    for base in _chains_at(ruleset, hook, packet):
+        if base.priority < before and not base.is_nat:
             ways = _Walk(ruleset, base.table, packet).chain(base.name)
             if not ways.may_accept and (base.policy == DROP or not ways.may_return):
-                return Drop(base, "" if ways.may_return else ways.rule)
+                return Drop(base, rule_name(base.table, base.name, 0) if ways.may_return else ways.rule)
     return None
 
 
-def decode_verdict(data: bytes) -> Verdict | None:
-    if (raw := dict(attributes(data)).get(2)) is None:
-        return None
-    fields = dict(attributes(raw))
-    return Verdict(int.from_bytes(fields[1], signed=True), text_of(fields.get(2, b"")))
+def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[tuple[Change, str]]:
+    """Yield the rules at a hook that may change a packet, each with its name."""
+    for base in _chains_at(ruleset, hook, packet):
+        walk = _Walk(ruleset, base.table, packet)
+        walk.chain(base.name)
+        for chain, rule in walk.matching:
+            if change := change_of(rule):
+                yield change, rule_name(base.table, chain, rule.handle)
+
+
+def _chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
+    families = (1, NFPROTO[packet.family])
+    return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
 
 class _Ways(NamedTuple):
@@ -169,6 +163,7 @@ class _Walk:
         self._headers = {base: packet.header(base) for base in (1, 2)}
         self._known: dict[str, _Ways] = {}
         self._registers: Bytes = []
+        self.matching: list[tuple[str, Rule]] = []  # those that may, with their chain
 
     def chain(self, name: str) -> _Ways:
         if name not in self._known:
@@ -180,12 +175,13 @@ class _Walk:
         may_return, dropper = False, ""
         for rule in self._ruleset.rules(self._table, name):
             verdict, is_certain = self._run(rule)
+            self.matching += [(name, rule)] if verdict.code != BREAK else []
             if verdict.code in (CONTINUE, BREAK):
                 continue
             if verdict.code in (JUMP, GOTO):
                 ways = self.chain(verdict.chain)
             elif verdict.code == DROP:
-                ways = _Ways(rule=f"the rule with handle {rule.handle} in chain {name}")
+                ways = _Ways(rule=rule_name(self._table, name, rule.handle))
             else:
                 ways = _Ways(may_accept=verdict.code != RETURN, may_return=True)
             if ways.may_accept:
@@ -206,7 +202,7 @@ class _Walk:
             if isinstance(result, Verdict):
                 return result, is_certain
             if result is False:
-                break
+                return Verdict(BREAK), True
             is_certain &= result is not None
         return Verdict(CONTINUE), is_certain
 
@@ -225,14 +221,14 @@ class _Walk:
         if name == "immediate" and (verdict := decode_verdict(fields[2])):
             return verdict
         if name == "cmp":
-            return self._compare(fields[1], _number(fields, 2), _value(fields[3]))
+            return self._compare(fields[1], number_in(fields, 2), _value(fields[3]))
         if name == "range":
             low, high = (self._compare(fields[1], op, _value(fields[at])) for op, at in ((5, 3), (3, 4)))
-            return None if low is None or high is None else (low and high) != bool(_number(fields, 2))
+            return None if low is None or high is None else (low and high) != bool(number_in(fields, 2))
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
-            return _match(text_of(fields[1]), _number(fields, 2), fields[3], self._packet)
+            return _match(text_of(fields[1]), number_in(fields, 2), fields[3], self._packet)
         self._registers = [None] * REGISTER_BYTES
         return None
 
@@ -242,15 +238,15 @@ class _Walk:
         if register is None:  # a statement that sets a mark or the like
             return
         if name == "payload":
-            offset, length = _number(fields, 3), _number(fields, 4)
-            known = self._headers.get(_number(fields, 2), [])[offset : offset + length]
+            offset, length = number_in(fields, 3), number_in(fields, 4)
+            known = self._headers.get(number_in(fields, 2), [])[offset : offset + length]
             value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
         elif name == "meta":
-            value = self._packet.meta(_number(fields, 2))
+            value = self._packet.meta(number_in(fields, 2))
         elif name == "ct":
-            state = None if _number(fields, 2) else self._packet.state
+            state = None if number_in(fields, 2) else self._packet.state
             value = None if state is None else state.to_bytes(4, sys.byteorder)
-        elif _number(fields, 6):  # a shift, or an operation with a second register
+        elif number_in(fields, 6):  # a shift, or an operation with a second register
             value = None
         else:
             masks, flips = _value(fields[4]), _value(fields[5])
@@ -287,7 +283,7 @@ class _Walk:
             is_member = key in found.elements
         if is_verdict_map and is_member:
             return found.elements[key]
-        return is_member != bool(_number(fields, 5) & 1)
+        return is_member != bool(number_in(fields, 5) & 1)
 
 
 def _match(name: str, revision: int, info: bytes, packet: Packet) -> bool | None:
@@ -321,10 +317,6 @@ def _in_ranges(port: int, ranges: Sequence[tuple[int, int]], inverted: int) -> b
     if not port and (0, 0xFFFF) not in ranges:
         return None
     return any(first <= port <= last for first, last in ranges) != bool(inverted)
-
-
-def _number(fields: Fields, kind: int) -> int:
-    return int.from_bytes(fields.get(kind, b""))
 
 
 def _value(data: bytes) -> bytes:

@@ -20,6 +20,7 @@ from keepalive_py.sessions.model import Session
 
 SAMPLE_SIZE: Final = 2000  # entries
 HALF_OPEN: Final = frozenset(("SYN_RECV", "SYN_SENT", "SYNACK"))
+UNPROVEN: Final = HALF_OPEN | {"CLOSE", "NONE"}  # a reset may have refused the connection
 MIN_STUCK: Final = 2  # connections; one may be a stray packet
 
 Connection = tuple[object, ...]

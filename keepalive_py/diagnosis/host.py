@@ -1,179 +1,37 @@
-"""Read routes, addresses, links, neighbours and settings of the calling thread's network namespace.
-
-The messages are decoded here (linux/rtnetlink.h), because every daemon with services asks for routes, by the
-hundred, and would otherwise have to import pyroute2.
-"""
+"""Settings, counters and programs of the calling thread's network namespace."""
 
 from __future__ import annotations
 
-import errno
-import struct
-from collections.abc import Iterator
-from functools import cached_property
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
-from typing import Final, NamedTuple
+import shlex
+from ipaddress import ip_address
+from typing import Final
 
-from keepalive_py.dataplane.fullnat.sysctl import SETTINGS
-from keepalive_py.errors import KernelError
-from keepalive_py.kernel.codecs import netlink
+from keepalive_py.dataplane.fullnat.sysctl import SETTINGS, dotted
+from keepalive_py.diagnosis.blockers import may_serve_clients
+from keepalive_py.kernel.listeners import LISTENING, Listener, listeners
 from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket, ReceiveOverflow
-from keepalive_py.net import Address, Family, family_of
+from keepalive_py.net import Family
 
-GET_LINK, GET_ADDRESS, GET_ROUTE, GET_NEIGHBOUR = 18, 22, 26, 30
-LINK: Final = struct.Struct("=BxHiII")  # ifinfomsg: family, type, index, flags, change
-ADDRESS: Final = struct.Struct("=BBBBi")  # ifaddrmsg: family, prefix length, flags, scope, index
-ROUTE: Final = struct.Struct("=BBBBBBBBI")  # rtmsg: family, prefix length, ..., type, flags
-NEIGHBOUR: Final = struct.Struct("=B3xiHBB")  # ndmsg: family, index, state, flags, type
-IFLA_IFNAME, IFLA_MTU, IFLA_LINKINFO, IFLA_INFO_KIND = 3, 4, 18, 1
-IFA_ADDRESS, IFA_LOCAL = 1, 2
-RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTA_VIA, RTAX_MTU = 1, 4, 5, 7, 8, 18, 2
-NDA_DST, NDA_LLADDR = 1, 2
-RTN_UNICAST, RTN_LOCAL = 1, 2
-IFF_UP, IFF_LOOPBACK, IFF_NOARP = 0x1, 0x8, 0x80
-ARPHRD_ETHER: Final = 1
-NUD_VALID: Final = 0xDE
-# The answers for routes that are missing, `unreachable`, `blackhole` and `prohibit`.
-NO_ROUTE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES, errno.EOPNOTSUPP)
+# Addresses for documentation, whose route is the default route. Nothing is sent to them.
+ANY_CLIENT: Final = {
+    Family.INET: ip_address("203.0.113.254"),
+    Family.INET6: ip_address("2001:db8:ffff::fffe"),
+}
 
 
-class Link(NamedTuple):
-    """`has_arp`: it is an Ethernet interface that resolves neighbours."""
-
-    ifindex: int
-    name: str
-    mtu: int
-    kind: str
-    is_up: bool
-    is_loopback: bool
-    has_arp: bool
+def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
+    """Return the command that sets a value for interfaces. sysctl has a slash for a dot in their names."""
+    keys = (f"{dotted(SETTINGS[family])}.{link.replace('.', '/')}.{name}={value}" for link in links)
+    return shlex.join(["sysctl", "-w", *keys])
 
 
-class Route(NamedTuple):
-    """The way to one address. `is_local`: it is an address of this host."""
-
-    link: Link
-    gateway: Address | None
-    source: Address | None
-    mtu: int
-    is_local: bool
-
-    def __str__(self) -> str:
-        return f"via {self.gateway} on {self.link.name}" if self.gateway else f"on {self.link.name}"
+def local_programs() -> frozenset[Listener]:
+    return frozenset(each for kind in LISTENING for each in listeners(kind) if may_serve_clients(each))
 
 
-class Host:
-    """What was read is kept, except the neighbours. The methods block, and raise KeepaliveError, OSError."""
-
-    def __init__(self) -> None:
-        self._socket = NetlinkSocket(NETLINK_ROUTE)
-        self._routes: dict[Address, Route | None] = {}
-
-    def close(self) -> None:
-        self._socket.close()
-
-    @cached_property
-    def links(self) -> dict[int, Link]:
-        links = {}
-        for (_, kind, index, flags, _), fields in self._dump(GET_LINK, LINK):
-            info = netlink.attributes(fields[IFLA_LINKINFO]) if IFLA_LINKINFO in fields else {}
-            links[index] = Link(
-                index, netlink.text(fields[IFLA_IFNAME]), netlink.number(fields[IFLA_MTU]),
-                netlink.text(info[IFLA_INFO_KIND]) if IFLA_INFO_KIND in info else "",
-                bool(flags & IFF_UP), bool(flags & IFF_LOOPBACK),
-                kind == ARPHRD_ETHER and not flags & IFF_NOARP,
-            )  # fmt: skip
-        return links
-
-    @cached_property
-    def addresses(self) -> list[tuple[int, IPv4Interface | IPv6Interface]]:
-        """The addresses with their prefix, each after the index of its interface."""
-        return [
-            (index, ip_interface((bytes(fields.get(IFA_LOCAL) or fields[IFA_ADDRESS]), length)))
-            for (family, length, _, _, index), fields in self._dump(GET_ADDRESS, ADDRESS)
-            if family in SETTINGS
-        ]
-
-    def is_local(self, address: Address) -> bool:
-        route = self.route(address)
-        return address.is_loopback or (route is not None and route.is_local)
-
-    def subnet_of(self, address: Address) -> tuple[Link, IPv4Interface | IPv6Interface] | None:
-        """Return the Ethernet interface in whose subnet an address is, and our address in that subnet."""
-        for index, own in self._subnets:
-            if address in own.network:
-                return self.links[index], own
-        return None
-
-    @cached_property
-    def _subnets(self) -> list[tuple[int, IPv4Interface | IPv6Interface]]:
-        return [
-            (index, own)
-            for index, own in self.addresses
-            if own.network.num_addresses > 1 and index in self.links and self.links[index].has_arp
-        ]
-
-    def route(self, address: Address) -> Route | None:
-        if address not in self._routes:
-            self._routes[address] = self._look_up(address)
-        return self._routes[address]
-
-    def _look_up(self, address: Address) -> Route | None:
-        head = ROUTE.pack(family_of(address), address.max_prefixlen, *[0] * 7)
-        try:
-            values, fields = next(
-                self._ask(GET_ROUTE, 0, ROUTE, head + netlink.attribute(RTA_DST, address.packed))
-            )
-        except KernelError as error:
-            if error.errno in NO_ROUTE:
-                return None
-            raise
-        link = self.links.get(netlink.number(fields[RTA_OIF])) if RTA_OIF in fields else None
-        if link is None or values[7] not in (RTN_UNICAST, RTN_LOCAL):
-            return None
-        metrics = netlink.attributes(fields[RTA_METRICS]) if RTA_METRICS in fields else {}
-        gateway = fields[RTA_VIA][2:] if RTA_VIA in fields else fields.get(RTA_GATEWAY)
-        return Route(
-            link,
-            ip_address(bytes(gateway)) if gateway else None,
-            ip_address(bytes(fields[RTA_PREFSRC])) if RTA_PREFSRC in fields else None,
-            (netlink.number(metrics[RTAX_MTU]) if RTAX_MTU in metrics else 0) or link.mtu,
-            values[7] == RTN_LOCAL,
-        )
-
-    def neighbours(self) -> dict[tuple[int, Address], bytes]:
-        """Return the known link-layer addresses by the index of the interface and the address."""
-        return {
-            (index, ip_address(bytes(fields[NDA_DST]))): bytes(fields[NDA_LLADDR])
-            for (family, index, state, _, _), fields in self._dump(GET_NEIGHBOUR, NEIGHBOUR)
-            if family in SETTINGS and state & NUD_VALID and NDA_LLADDR in fields
-        }
-
-    def _dump(self, kind: int, head: struct.Struct) -> Iterator[tuple[tuple[int, ...], netlink.Attributes]]:
-        return self._ask(kind, netlink.NLM_F_DUMP, head, bytes(head.size))
-
-    def _ask(
-        self, kind: int, flags: int, head: struct.Struct, body: bytes
-    ) -> Iterator[tuple[tuple[int, ...], netlink.Attributes]]:
-        sequence, length = self._socket.reserve(1), netlink.HEADER.size + len(body)
-        self._socket.send(
-            netlink.HEADER.pack(length, kind, netlink.NLM_F_REQUEST | flags, sequence, 0) + body
-        )
-        try:
-            for message in self._socket.answers(sequence, sequence):
-                if message.type in (netlink.NLMSG_DONE, netlink.NLMSG_ERROR):
-                    if number := netlink.outcome(message).errno:
-                        raise KernelError("read the network of this host", number)
-                    return
-                payload = memoryview(bytes(message.payload))  # the next answer overwrites the original
-                yield head.unpack_from(payload), netlink.attributes(payload[head.size :])
-        except ReceiveOverflow:
-            raise KernelError("read the network of this host", errno.ENOBUFS) from None
-
-
-def sysctl_command(family: Family, link: str, name: str, value: int) -> str:
-    """Return the argument of `sysctl -w`, which has a slash for a dot in the name of an interface."""
-    return f"{SETTINGS[family].replace('/', '.')}.{link.replace('.', '/')}.{name}={value}"
+def rp_filter_drops() -> int:
+    names, values = map(str.split, (thread_net() / "netstat").read_text().splitlines()[:2])
+    return int(values[names.index("IPReversePathFilter")])
 
 
 def has_kernel_fullnat() -> bool:

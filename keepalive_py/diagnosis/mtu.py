@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.dataplane.interface import Counters
-from keepalive_py.diagnosis.packets import IP_HEADER, TCP_HEADER
 from keepalive_py.diagnosis.path_checks import Path
 from keepalive_py.diagnosis.prober import Prober
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Family
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.wire.probes import IP_HEADER, TCP_HEADER
 
 MIN_ERRORS_PER_CONNECTION: Final = 3
 
@@ -63,4 +63,4 @@ def tunnel_finding(path: Path, prober: Prober, counters: Counters | None, is_sta
         f"let ICMP pass to the clients; or on the servers: ip route change default via GATEWAY advmss {mss}",
         severity,
     )
-    return failed(Step.MTU, problem)
+    return failed(Step.MTU, problem, is_seen=True)

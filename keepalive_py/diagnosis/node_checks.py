@@ -4,21 +4,29 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, link_setting, read_sysctl
+from keepalive_py.dataplane.fullnat.sysctl import (
+    CONNTRACK,
+    forwards_from,
+    is_forwarding_off,
+    link_setting,
+    read_sysctl,
+)
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
-from keepalive_py.diagnosis.host import Host, Route, has_kernel_fullnat, sysctl_command
+from keepalive_py.diagnosis.host import has_kernel_fullnat, sysctl_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
-from keepalive_py.diagnosis.ruleset import FAMILIES, KernelRuleset
 from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
+from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.net import Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 
@@ -28,6 +36,7 @@ SYN, SYN_ACK = 0x02, 0x12
 SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
 LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
+IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 
 
 def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
@@ -57,6 +66,11 @@ class NodeChecks:
         self._routed = self._routed or routed_methods(self._dataplane)
         return self._routed
 
+    @property
+    def ruleset(self) -> KernelRuleset:
+        self._ruleset = self._ruleset or KernelRuleset()
+        return self._ruleset
+
     def examine(self, service: Service) -> Iterator[Finding]:
         yield self._address(service)
         yield from self._firewall(service)
@@ -78,8 +92,8 @@ class NodeChecks:
             return untested(Step.ADDRESS, f"{address} is not on this node now; another one may serve it")
         subnet = self.host.subnet_of(address)
         if subnet is None and not self.has_ipvs:
-            return passed(Step.ADDRESS, f"{address} has to be routed to this node")
-        device = "lo" if subnet is None else subnet[0].name
+            return untested(Step.ADDRESS, f"{address} has to be routed to this node")
+        device = "lo" if subnet is None else shlex.quote(subnet[0].name)
         problem = Problem(
             "address_missing",
             "the virtual address is not on this node",
@@ -102,39 +116,47 @@ class NodeChecks:
             return None
         what, remedy = (
             "this node does not answer ARP for the virtual address",
-            f"ip address add {address}/32 dev {name}",
+            f"ip address add {address}/32 dev {shlex.quote(name)}",
         )
         evidence = f"it is not on {name}, whose arp_ignore is {ignore}"
         return failed(Step.ADDRESS, Problem("address_hidden", what, str(service.key), evidence, remedy))
 
     def _route(self, service: Service, server: Server) -> Iterator[Finding]:
         address, where = server.endpoint.address, service.name_of(server)
-        route = self.host.route(address)
-        if route is None:
+        route, family = self.host.route(address), server.endpoint.family
+        if route is None and not self.has_ipvs and self.host.has_routing_policy(family):
+            yield untested(Step.ROUTE, "the routing policy decides, which only a client's packet shows")
+        elif route is None:
             evidence, remedy = f"`ip route get {address}` fails", f"ip route add {address} via GATEWAY"
             problem = Problem("no_route", "this node has no route to the server", where, evidence, remedy)
             yield failed(Step.ROUTE, replace(problem, severity=Severity.CRITICAL))
+        elif route.is_local:
+            yield from self._local_server(service, server)
         elif server.forwarding is Forwarding.DR and route.gateway is not None:
-            what = "DR cannot reach a server behind a router"
-            remedy = "connect the server to a link of this node, or use TUN or FNAT"
-            evidence = f"the route is {route}"
-            yield failed(Step.ROUTE, Problem("not_on_link", what, where, evidence, remedy, Severity.CRITICAL))
-        elif self._is_dropped_at_link(service, server, route):
-            setting = sysctl_command(Family.INET, route.link.name, "forwarding", 1)
-            what = f"forwarding is off on {route.link.name}, where the answers of the server arrive"
-            problem = Problem("forwarding_off", what, where, f"{setting[:-1]}0", f"sysctl -w {setting}")
+            if not self.host.has_host_route(address):  # whose next hop can be the server itself
+                yield failed(Step.ROUTE, not_on_link(where, f"the route is {route}"))
+        elif server.forwarding in self.routed and _forwards_except(family, link := route.link.name):
+            what = f"forwarding is off on {link}, where the answers of the server arrive"
+            name = "forwarding" if family is Family.INET else "force_forwarding"
+            problem = Problem("forwarding_off", what, where, "it is 0", sysctl_command(family, name, 1, link))
             yield failed(Step.FORWARDING, problem)
 
-    def _is_dropped_at_link(self, service: Service, server: Server, route: Route) -> bool:
-        """Return whether forwarding is on, but not for the interface of this server."""
-        return (
-            service.key.family is Family.INET
-            and server.forwarding in TRANSLATED
-            and not route.is_local
-            and not link_setting(Family.INET, route.link.name, "forwarding")
-            and any(link_setting(Family.INET, link.name, "forwarding") for link in self.host.links.values())
-            and server.forwarding in self.routed
-        )
+    def _local_server(self, service: Service, server: Server) -> Iterator[Finding]:
+        address, vip, where = server.endpoint.address, service.address, service.name_of(server)
+        if address.is_loopback:
+            links = (link.name for link in self.host.links.values())
+            is_routed = any(link_setting(Family.INET, name, "route_localnet") for name in ("all", *links))
+            is_refused = server.forwarding in TRANSLATED and (self.has_ipvs or not is_routed)
+            if is_refused and vip is not None and not vip.is_loopback:
+                what = "NAT does not take the packets of other hosts to a loopback address"
+                remedy = "give the server an address of an interface"
+                yield failed(Step.ROUTE, Problem("loopback_server", what, where, "", remedy))
+        elif address not in self.host.own_addresses:
+            for own in (own for _, own in self.host.addresses if own.ip == vip and address in own.network):
+                what = "the prefix of the virtual address on `lo` makes this node take the server's packets"
+                remedy = f"ip address del {own} dev lo; ip address add {vip}/{own.max_prefixlen} dev lo"
+                problem = Problem("address_covers_server", what, where, f"lo has {own}", remedy)
+                yield failed(Step.ADDRESS, replace(problem, severity=Severity.CRITICAL))
 
     def unbound_problem(self, service: Service, address: Address) -> Problem | None:
         """Return the problem of a local address that servers would look for on a link, in vain."""
@@ -159,22 +181,29 @@ class NodeChecks:
             yield failed(Step.FIREWALL, vrrp_problem(service, *self._dropped[service.address]))
             return
         try:
-            self._ruleset = self._ruleset or KernelRuleset()
-            if self._ruleset.base_chains():
-                for problem in self._drops(self._ruleset, service):
+            if self.ruleset.base_chains():
+                for problem in self._drops(self.ruleset, service):
                     yield failed(Step.FIREWALL, problem)
         except (KeepaliveError, OSError) as error:
             yield untested(Step.FIREWALL, str(error))
         else:
             yield firewall_result(service.key.family)
 
-    def _drops(self, ruleset: KernelRuleset, service: Service) -> Iterator[Problem]:
+    def arp_tables(self) -> list[str]:
+        with contextlib.suppress(KeepaliveError, OSError):
+            return self.ruleset.arp_tables()
+        return []
+
+    def first_packet(self, service: Service) -> Packet:
         key = service.key
-        request = Packet(
+        return Packet(
             family=key.family, protocol=key.protocol, tcp_flags=SYN, target=service.address,
             target_port=key.endpoint.port if key.endpoint else 0,
-            state=None if ruleset.may_skip_tracking or service.vs.syn_proxy else NEW,
+            state=None if self.ruleset.may_skip_tracking or service.vs.syn_proxy else NEW,
         )  # fmt: skip
+
+    def _drops(self, ruleset: KernelRuleset, service: Service) -> Iterator[Problem]:
+        key, request = service.key, self.first_packet(service)
         for hook in (Hook.PREROUTING, Hook.INPUT) if self.has_ipvs else (Hook.PREROUTING,):
             before = IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY
             if drop := dropped_from_outside(ruleset, self.host, hook, request, before):
@@ -219,6 +248,10 @@ class NodeChecks:
                 yield problem
 
 
+def _forwards_except(family: Family, link: str) -> bool:
+    return not forwards_from(family, link) and not is_forwarding_off(family)
+
+
 def dropped_from_outside(
     ruleset: KernelRuleset, host: Host, hook: Hook, packet: Packet, before: int = 1 << 31
 ) -> Drop | None:
@@ -239,33 +272,31 @@ def firewall_result(family: Family) -> Finding:
             return untested(
                 Step.FIREWALL, f"iptables-legacy has rules that are not read: {', '.join(tables)}"
             )
-    return passed(Step.FIREWALL, "no rule drops all of its packets")
+    return untested(Step.FIREWALL, "no rule drops all packets; only those of a client show the rest")
+
+
+def not_on_link(where: str, evidence: str) -> Problem:
+    remedy = "connect the server to a link of this node, or use TUN or FNAT"
+    return Problem("not_on_link", "DR cannot reach a server behind a router", where, evidence, remedy)
 
 
 def firewall_problem(drop: Drop, packet: Packet, packets: str, where: str) -> Problem:
-    base = drop.base
-    table = f"{FAMILIES[base.table.family]} {base.table.name}"
-    evidence = f"{drop.rule or f'the policy of chain {base.name}'} of table {table}"
-    remedy = shlex.join(_accepting_command(drop, packet))
+    remedy = accepting_command(drop.base.table, drop.base.name, packet)
     return Problem(
-        "firewall_drops", f"the firewall drops {packets}", where, evidence, remedy, Severity.CRITICAL
+        "firewall_drops", f"the firewall drops {packets}", where, drop.rule, remedy, Severity.CRITICAL
     )
 
 
-def _accepting_command(drop: Drop, packet: Packet) -> Sequence[str]:
-    base, is_ipv4 = drop.base, packet.family is Family.INET
-    side = "s" if packet.source else "d"
-    address: Address | None = packet.source or packet.target
-    port, protocol = (
-        packet.source_port or packet.target_port,
-        packet.protocol and packet.protocol.name.lower(),
-    )
-    if base.name == Hook(base.hook).name and base.table.family != 1:  # a table of iptables-nft
-        words = ["iptables" if is_ipv4 else "ip6tables", "-t", base.table.name, "-I", base.name]
+def accepting_command(table: Table, chain: str, packet: Packet) -> str:
+    is_ipv4, side = packet.family is Family.INET, "s" if packet.source else "d"
+    address, port = packet.source or packet.target, packet.source_port or packet.target_port
+    protocol = packet.protocol and packet.protocol.name.lower()
+    if table.name in IPTABLES and table.family in (2, 10) and not chain.islower():  # of iptables-nft
+        words = ["iptables" if is_ipv4 else "ip6tables", "-t", table.name, "-I", chain]
         words += [f"-{side}", str(address)] if address else []
         words += ["-p", protocol, f"--{side}port", str(port)] if protocol and port else []
-        return [*words, "-j", "ACCEPT"]
-    words = ["nft", "insert", "rule", FAMILIES[base.table.family], base.table.name, base.name]
+        return shlex.join([*words, "-j", "ACCEPT"])
+    words = ["nft", "insert", "rule", FAMILY_NAMES[table.family], table.name, chain]
     words += ["ip" if is_ipv4 else "ip6", f"{side}addr", str(address)] if address else []
     words += [protocol, f"{side}port", str(port)] if protocol and port else []
-    return [*words, "accept"]
+    return shlex.join([*words, "accept"])

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.host import Route
-from keepalive_py.diagnosis.node_checks import NodeChecks
-from keepalive_py.diagnosis.packets import IP_HEADER, TCP_HEADER, Kind, overhead
-from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds, WhoHas
+from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
+from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import TRANSLATED, Server, Service
+from keepalive_py.kernel.host_network import Route
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.model import Session
+from keepalive_py.wire.probes import IP_HEADER, TCP_HEADER, Kind, overhead
 
 ANY_PORT: Final = 9  # for a service of all ports: a reset from "discard" proves the path
 CLIENT_MTU: Final = 1500
@@ -25,8 +27,8 @@ ARP_REMEDY: Final = "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.
 
 
 class Path:
-    """The way to one server. Send `direct`, which also resolves the neighbour, call `plan`, send `probes` and
-    `question`, and then ask for the findings. `severity` is that of a failure of this server."""
+    """The way to one server. Send `direct`, which also resolves the neighbour, call `plan`, send `probes`,
+    and then ask for the findings. `severity` is that of a failure of this server."""
 
     def __init__(
         self, checks: NodeChecks, service: Service, server: Server, route: Route, severity: Severity
@@ -41,7 +43,6 @@ class Path:
         )
         self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
         self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
-        self.question: WhoHas | None = None
         self._neighbour: Neighbour | None = None
         self._along: list[Probe] = []  # as the packets of clients go
         self._datagram: Probe | None = None
@@ -125,9 +126,8 @@ class Path:
             self._along = [Probe(source, target, ends)]
             self._into_tunnel = direct._replace(via=ends) if source == direct.source else None
         elif self._neighbour is not None:
-            self._along = [Probe(source, target, self._neighbour)]
-        if self._neighbour is not None and self._is_beside(vip):
-            self.question = WhoHas(vip, source, self._neighbour)
+            # A next hop that is a router, and not the server, must not send it on.
+            self._along = [Probe(source, target, self._neighbour, hops=1 if self.route.gateway else 64)]
 
     def _is_beside(self, address: Address) -> bool:
         """Return whether an address is in the subnet of the server, as far as this node can tell."""
@@ -143,22 +143,25 @@ class Path:
 
     def findings(self, prober: Prober) -> Iterator[Finding]:
         direct = prober.answer(self.direct)
-        if self._lacks_neighbour and direct.kind is Kind.SILENT:
+        if self._lacks_neighbour and direct.kind in (Kind.SILENT, Kind.REJECTED):
             hop, link = self.route.gateway or self._address, self.route.link.name
             what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
             evidence = (
                 f"{hop} does not answer {'ARP' if hop.version == 4 else 'neighbour discovery'} on {link}"
             )
-            yield self._failed(
-                Step.ROUTE, "no_neighbour", what, evidence, "start it, or correct its address or VLAN"
-            )
+            evidence += "".join(f"; table arp {name} has rules" for name in self._checks.arp_tables())
+            remedy = "start it, or correct its address, its VLAN or the route"
+            yield self._failed(Step.ROUTE, "no_neighbour", what, evidence, remedy)
             return
-        yield passed(Step.ROUTE, f"the servers are reached {self.route}")
-        if self.question in prober.claims:
-            yield self._claims_address()
+        result = passed if direct.has_arrived else untested
+        yield result(Step.ROUTE, f"the route to the servers is {self.route}")
         answers = [prober.answer(probe) for probe in self._along]
         if all(answer.kind is Kind.NOT_SENT for answer in answers):
             why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
+            if why == os.strerror(errno.EPERM):
+                what = f"the firewall of this node drops what it sends by {self.method.value}"
+                remedy = f"accept the packets to {self._address} at the hooks output and postrouting"
+                yield self._failed(Step.SERVER, "firewall_drops", what, f"a probe fails: {why}", remedy)
             yield untested(Step.SERVER, f"no probe along the path of {self.method.value}: {why}")
         elif not any(answer.has_arrived for answer in (*answers, prober.answer(self._datagram))):
             yield self._unanswered(prober, direct, answers[0])
@@ -172,17 +175,6 @@ class Path:
                     else passed(Step.WAY_BACK, "the local addresses are answered")
                 )
             yield from self._packet_size(prober)
-
-    def _claims_address(self) -> Finding:
-        vip = self.service.address
-        assert vip is not None
-        assert self._neighbour is not None
-        remedy = ARP_REMEDY if vip.version == 4 else f"move {vip} to the interface lo"
-        what = "the server answers ARP for the virtual address, so clients can go to it past this node"
-        evidence = f"{self._neighbour.mac.hex(':')} on {self._neighbour.interface} claims {vip}"
-        finding = self._failed(Step.ADDRESS, "server_answers_arp", what, evidence, f"on the server: {remedy}")
-        assert finding.problem is not None
-        return failed(Step.ADDRESS, replace(finding.problem, severity=Severity.CRITICAL))
 
     def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Finding:
         target = self._along[0].target
@@ -205,6 +197,9 @@ class Path:
 
     def _unanswered(self, prober: Prober, direct: Answer, answer: Answer) -> Finding:
         probe, vip = self._along[0], self.service.address
+        if self.method is Forwarding.DR and self.route.gateway and answer.kind is Kind.REJECTED:
+            problem = not_on_link(self.service.name_of(self.server), f"the next hop {answer}")
+            return failed(Step.ROUTE, problem)
         if answer.kind is Kind.NO_TUNNEL:
             remedy = f"on the server: {tunnel_command(self.server, vip)}"
             return self._failed(
@@ -214,7 +209,7 @@ class Path:
             return untested(Step.SERVER, "a server answers neither a datagram nor a SYN, which can be right")
         if answer.kind is Kind.REJECTED or not direct.has_arrived:
             remedy = f"start the server, and open port {self._port} in the firewalls on it and before it"
-            evidence = f"{probe.target} {answer}"
+            evidence = f"{probe.target} {answer}; the route is {self.route}"
             finding = self._failed(
                 Step.SERVER, "server_silent", "the server does not answer", evidence, remedy
             )
@@ -252,9 +247,13 @@ class Path:
         vip = self.service.address
         if vip is not None and vip in self._checks.managed and not self._host.is_local(vip):
             return untested(Step.WAY_BACK, "the local addresses may be routed to the node that serves")
-        what = "the answers to a local address do not come back to this node"
         evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
-        remedy = f"on the server or its router: ip route add {lost[0]} via {self.route.source}"
+        remedy = "on the server: admit the local addresses in the firewall"
+        if self._is_beside(lost[0]) and not self.route.gateway:  # it needs no route
+            what = "the server's firewall does not admit a local address"
+            return self._failed(Step.SERVER, "local_address_filtered", what, evidence, remedy)
+        what = "the answers to a local address do not come back to this node"
+        remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
         return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
 
     def _packet_size(self, prober: Prober) -> Iterator[Finding]:
@@ -274,9 +273,7 @@ class Path:
 
     # ------------------------------------------------------------ the connections of clients
 
-    def way_back(
-        self, prober: Prober, stuck: Sequence[Session], completed: int, is_certain: bool
-    ) -> Finding | None:
+    def way_back(self, prober: Prober, stuck: Sequence[Session], completed: int) -> Finding | None:
         """Judge by the connections to this server: those stuck half open, and the number of the others."""
         direct, outside, vip = (
             prober.answer(self.direct),
@@ -287,25 +284,15 @@ class Path:
             outside.has_arrived and not self.route.gateway and direct.sender not in (None, outside.sender)
         )
         if stuck and len(stuck) >= completed:
-            finding = self._half_open(stuck)
-        elif completed or (outside.has_arrived and not is_detour):
+            return self._half_open(stuck)
+        if completed or (outside.has_arrived and not is_detour):
             return passed(Step.WAY_BACK, "the answers of the servers come back")
-        elif is_detour or (outside.kind is Kind.SILENT and direct.has_arrived):
+        if is_detour or (outside.kind is Kind.SILENT and direct.has_arrived):
             how = "through another router" if is_detour else "not"
-            finding = self._no_return_route(
-                f"the server answers {self.route.source} directly, but {vip} {how}"
-            )
-            is_certain = False  # it may have routes for the networks of its clients
-        elif self.method is Forwarding.FNAT:
+            return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
+        if self.method is Forwarding.FNAT:
             return None
-        else:
-            return untested(Step.WAY_BACK, "only a client's connection shows it: connect, and run this again")
-        assert finding.problem is not None
-        return (
-            finding
-            if is_certain
-            else failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
-        )
+        return untested(Step.WAY_BACK, "only a client's connection shows it")
 
     def _half_open(self, stuck: Sequence[Session]) -> Finding:
         clients = [ip_address(session.client) for session in stuck]
@@ -323,6 +310,7 @@ class Path:
             return self._no_return_route(evidence)
         host = "this node" if self.method in TRANSLATED else "the server"
         remedy = f"on {host}: check `ip route get {clients[0]}`, and the source filters of its routers"
+        remedy += "" if self.method in TRANSLATED else "; the route must not lead through this node"
         return self._failed(
             Step.WAY_BACK, "answers_lost", "the answers do not reach the clients", evidence, remedy
         )

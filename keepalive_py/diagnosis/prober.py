@@ -13,15 +13,15 @@ import secrets
 import select
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Tunnel
-from keepalive_py.diagnosis import packets
-from keepalive_py.diagnosis.packets import ETHERTYPE, Kind, Reply
 from keepalive_py.kernel.raw_tcp import DROP, attach
 from keepalive_py.net import Address, Endpoint, family_of
+from keepalive_py.wire import probes as packets
 from keepalive_py.wire import tcp
+from keepalive_py.wire.probes import ETHERTYPE, Kind, Reply
 
 FIRST_PORT, PORTS = 61000, 4536  # above those that Linux gives to sockets
 ATTEMPTS: Final = 3  # each from another port
@@ -29,6 +29,7 @@ BATCH_SIZE: Final = 32  # probes between two readings of the answers
 ETH_P_ALL: Final = 3
 SNAP_BYTES: Final = 256
 BUFFER_BYTES: Final = 4 << 20
+CLAIM_TIME: Final = 0.1  # s
 RETRANSMISSION_GAP: Final = 0.15  # s; Linux waits at least 0.2 s
 # Classic BPF for ARP, ICMP, and the resets and SYN-ACKs to our ports.
 FILTER: Final = (
@@ -75,14 +76,15 @@ class Probe(NamedTuple):
     via: Neighbour | TunnelEnds | None = None
     padding: int = 0
     is_udp: bool = False
+    hops: int = 64
 
 
 class WhoHas(NamedTuple):
-    """Asks one neighbour whether it claims an address."""
+    """Asks the hosts on a link which of them claim an address."""
 
     address: Address
     source: Address
-    neighbour: Neighbour
+    interface: str
 
 
 class Answer(NamedTuple):
@@ -106,18 +108,17 @@ SILENT: Final = Answer(Kind.SILENT)
 
 
 class Prober:
-    """`claims` are the questions that were answered. `ignoring_mtu` has, by virtual address, a client that
-    sent a segment again after this node had told it that it is too big."""
+    """`claims` has the neighbours that claim an address. `ignoring_mtu` has, by virtual address, a client
+    that sent a segment again after this node had told it that it is too big."""
 
     def __init__(self) -> None:
         """Raises OSError."""
-        self.claims: set[WhoHas] = set()
+        self.claims: dict[Address, set[Neighbour]] = {}
         self.ignoring_mtu: dict[Endpoint, Address] = {}
         self._sockets = contextlib.ExitStack()
         self._senders: dict[object, socket.socket] = {}
         self._answers: dict[Probe, Answer] = {}
         self._sent: dict[int, tuple[Probe, int]] = {}  # by source port, with the sequence number
-        self._questions: list[WhoHas] = []
         self._too_big: dict[tuple[Endpoint, Endpoint, int], float] = {}
         start = secrets.randbelow(PORTS)
         self._ports = (FIRST_PORT + number % PORTS for number in itertools.count(start))
@@ -130,18 +131,17 @@ class Prober:
     def answer(self, probe: Probe | None) -> Answer:
         return Answer(Kind.NOT_SENT) if probe is None else self._answers.get(probe, SILENT)
 
-    def run(self, probes: Iterable[Probe | None], timeout: float, questions: Iterable[WhoHas] = ()) -> None:
+    def run(self, probes: Iterable[Probe | None], timeout: float, questions: Sequence[WhoHas] = ()) -> None:
         """Return when all are answered, or after `timeout` seconds."""
         wanted = list(dict.fromkeys(probe for probe in probes if probe is not None))
-        self._questions = list(dict.fromkeys(questions))
+        for address, source, interface in dict.fromkeys(questions):
+            with contextlib.suppress(OSError):  # the probes on the same link report it
+                sender = self._sender(interface)
+                kind, request = packets.who_has(address, source, sender.getsockname()[4])
+                sender.sendto(request, (interface, kind, 0, 0, packets.everybody(address)))
+                self.claims[address] = set()
+        self.listen(CLAIM_TIME if questions else 0)
         for _ in range(ATTEMPTS):
-            for question in self._questions:
-                with contextlib.suppress(OSError):  # the probes on the same link report it
-                    sender = self._sender(question.neighbour.interface)
-                    kind, request = packets.who_has(
-                        question.address, question.source, sender.getsockname()[4]
-                    )
-                    sender.sendto(request, (question.neighbour.interface, kind, 0, 0, question.neighbour.mac))
             for count, probe in enumerate([each for each in wanted if each not in self._answers], 1):
                 self._start(probe)
                 if count % BATCH_SIZE == 0:
@@ -162,9 +162,8 @@ class Prober:
 
     def _on_packet(self, packet: bytes, ethertype: int, direction: int, sender: Neighbour) -> None:
         if address := packets.claimed_address(ethertype, packet):
-            self.claims.update(
-                each for each in self._questions if (each.address, each.neighbour) == (address, sender)
-            )
+            if address in self.claims and direction != socket.PACKET_OUTGOING:
+                self.claims[address].add(sender)
         elif ethertype in ETHERTYPE.values() and (reply := packets.parse_reply(packet)):
             if direction == socket.PACKET_HOST:
                 self._on_reply(reply, sender)
@@ -194,7 +193,7 @@ class Prober:
         if probe.is_udp:
             packet = packets.datagram(source, probe.target)
         else:
-            packet = packets.segment(source, probe.target, sequence, tcp.SYN, probe.padding)
+            packet = packets.segment(source, probe.target, sequence, tcp.SYN, probe.padding, probe.hops)
         try:
             self._send(probe, source, packet)
         except BlockingIOError:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Iterator, Sequence
-from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.fullnat.sysctl import link_setting
-from keepalive_py.diagnosis.firewall import NEW, Hook, Packet
-from keepalive_py.diagnosis.host import Host, Link, sysctl_command
+from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
+from keepalive_py.diagnosis.host import ANY_CLIENT, sysctl_command
 from keepalive_py.diagnosis.node_checks import (
     SILENT_ARP,
     SYN,
@@ -20,11 +20,13 @@ from keepalive_py.diagnosis.node_checks import (
     firewall_result,
 )
 from keepalive_py.diagnosis.path_checks import ARP_REMEDY, tunnel_command, tunnel_device
-from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
-from keepalive_py.diagnosis.ruleset import KernelRuleset
+from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import TRANSLATED, Server
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.nft_rules import Change
+from keepalive_py.kernel.host_network import Host, Link
 from keepalive_py.kernel.listeners import LISTENING, listeners
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 
@@ -36,12 +38,8 @@ TUNNEL_KINDS: Final = {
     "ip6gre0": "ip6gre",
     "ip6tnl0": "ip6tnl",
 }
-# Addresses for documentation, whose route is the default route. Nothing is sent to them.
-ANY_CLIENT: Final = {
-    Family.INET: ip_address("203.0.113.254"),
-    Family.INET6: ip_address("2001:db8:ffff::fffe"),
-}
 MAX_LOCAL_ADDRESSES: Final = 64
+REDIRECTED: Final = (Step.ADDRESS, Step.ARP, Step.LISTENER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +71,16 @@ def examine(host: Host, role: Role) -> Report:
         findings += _tunnel(host, role)
     if role.server.forwarding not in TRANSLATED:
         findings += [_address(host, role), _arp(host, role)]
-    findings += [_firewall(host, role), _listener(role), _way_back(host, role), _client_address(role)]
+    firewall, redirect = _firewall(host, role)
+    findings += [firewall, _listener(role), _way_back(host, role), _client_address(role)]
+    if redirect:  # the packets then need neither the address nor a listener on it
+        note = f"{redirect} may take the packets elsewhere; the doctor on a node sees the result"
+        findings = [
+            untested(each.step, note)
+            if each.outcome is Outcome.CRITICAL and each.step in REDIRECTED
+            else each
+            for each in findings
+        ]
     return Report(str(role), findings)
 
 
@@ -100,9 +107,7 @@ def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
         values = ", ".join(
             f"{link_setting(Family.INET, each, 'rp_filter')} for {each}" for each in ("all", name)
         )
-        remedy = "sysctl -w " + " ".join(
-            sysctl_command(Family.INET, each, "rp_filter", 0) for each in ("all", name)
-        )
+        remedy = sysctl_command(Family.INET, "rp_filter", 0, "all", name)
         what = "rp_filter drops what comes through the tunnel"
         yield _critical(Step.TUNNEL, role, "tunnel_filtered", what, f"it is {values}", remedy)
     yield passed(Step.TUNNEL, f"{links[0].name} is up, and accepts any source")
@@ -134,15 +139,16 @@ def _arp(host: Host, role: Role) -> Finding:
         return passed(Step.ARP, f"{vip} is in no subnet of this host")
     link, what = subnet[0], "this host answers ARP for the virtual address, so clients can bypass the nodes"
     with contextlib.suppress(KeepaliveError, OSError), contextlib.closing(KernelRuleset()) as ruleset:
-        if vip.version == 4 and ruleset.filters_arp():
-            return untested(Step.ARP, "there are firewall rules for ARP; run the doctor on a node")
+        if vip.version == 4 and ruleset.arp_tables():
+            return untested(Step.ARP, "there are firewall rules for ARP; the doctor on a node asks this host")
     ignore, announce = (
         max(link_setting(Family.INET, each, name) for each in ("all", link.name))
         for name in ("arp_ignore", "arp_announce")
     )
     for index, own in host.addresses:
         if own.ip == vip and index == link.ifindex:
-            remedy = f"ip address del {own} dev {link.name}; ip address add {vip}/{vip.max_prefixlen} dev lo"
+            remedy = f"ip address del {own} dev {shlex.quote(link.name)}"
+            remedy += f"; ip address add {vip}/{vip.max_prefixlen} dev lo"
             return _critical(Step.ARP, role, "server_answers_arp", what, f"{vip} is on {link.name}", remedy)
     if vip.version == 4 and ignore not in SILENT_ARP:
         return _critical(Step.ARP, role, "server_answers_arp", what, f"arp_ignore is {ignore}", ARP_REMEDY)
@@ -155,7 +161,8 @@ def _arp(host: Host, role: Role) -> Finding:
     return passed(Step.ARP, f"{link.name} does not claim {vip}")
 
 
-def _firewall(host: Host, role: Role) -> Finding:
+def _firewall(host: Host, role: Role) -> tuple[Finding, str]:
+    """Return the finding, and the name of a rule that may translate the destination."""
     target = role.target
     try:
         with contextlib.closing(KernelRuleset()) as ruleset:
@@ -164,14 +171,15 @@ def _firewall(host: Host, role: Role) -> Finding:
                 target=None if target.address.is_unspecified else target.address,
                 state=None if ruleset.may_skip_tracking else NEW,
             )  # fmt: skip
-            for hook in (Hook.PREROUTING, Hook.INPUT):
+            changes = possible_changes(ruleset, Hook.PREROUTING, packet)
+            redirect = next((name for change, name in changes if change is Change.DNAT), "")
+            for hook in (Hook.PREROUTING,) if redirect else (Hook.PREROUTING, Hook.INPUT):
                 if drop := dropped_from_outside(ruleset, host, hook, packet):
-                    return failed(
-                        Step.FIREWALL, firewall_problem(drop, packet, "the packets of clients", str(role))
-                    )
+                    problem = firewall_problem(drop, packet, "the packets of clients", str(role))
+                    return failed(Step.FIREWALL, problem), redirect
     except (KeepaliveError, OSError) as error:
-        return untested(Step.FIREWALL, str(error))
-    return firewall_result(target.family)
+        return untested(Step.FIREWALL, str(error)), ""
+    return firewall_result(target.family), redirect
 
 
 def _listener(role: Role) -> Finding:

@@ -4,17 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
-from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.problem import Problem, Severity, merged
-
-# The kinds of suspect settings, and of the failure that each causes.
-EFFECTS: Final = {
-    "protocol_missing": "not_listening",
-    "port_not_mapped": "not_listening",
-    "no_local_addresses": "no_return_route",
-}
 
 
 class Step(enum.Enum):
@@ -24,6 +17,7 @@ class Step(enum.Enum):
     TUNNEL = "tunnel"
     ADDRESS = "address"
     ARP = "arp"
+    CLIENT = "client"
     FIREWALL = "firewall"
     TABLE = "table"
     FORWARDING = "forwarding"
@@ -36,7 +30,7 @@ class Step(enum.Enum):
 
 
 class Outcome(enum.Enum):
-    """From worst to best."""
+    """From worst to best. OK: the step was seen to work."""
 
     CRITICAL = "critical"
     WARNING = "warning"
@@ -46,10 +40,13 @@ class Outcome(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
+    """`is_seen`: the packets of a client show it."""
+
     step: Step
     outcome: Outcome
     note: str = ""
     problem: Problem | None = None
+    is_seen: bool = False
 
 
 def passed(step: Step, note: str) -> Finding:
@@ -60,8 +57,8 @@ def untested(step: Step, note: str) -> Finding:
     return Finding(step, Outcome.UNTESTED, note)
 
 
-def failed(step: Step, problem: Problem) -> Finding:
-    return Finding(step, Outcome(problem.severity.value), problem=problem)
+def failed(step: Step, problem: Problem, *, is_seen: bool = False) -> Finding:
+    return Finding(step, Outcome(problem.severity.value), problem=problem, is_seen=is_seen)
 
 
 def problems_of(findings: Iterable[Finding]) -> list[Problem]:
@@ -87,10 +84,11 @@ class StepResult:
 
 @dataclass(slots=True)
 class Report:
-    """The findings about one service."""
+    """The findings about one service. `is_seen`: a connection of a client has completed."""
 
     service: str
     findings: list[Finding] = field(default_factory=list)
+    is_seen: bool = False
 
     def steps(self) -> list[StepResult]:
         """Return each step with its worst outcome, and the notes of that outcome."""
@@ -99,23 +97,8 @@ class Report:
             if findings := [finding for finding in self.findings if finding.step is step]:
                 worst = min((finding.outcome for finding in findings), key=list(Outcome).index)
                 notes = dict.fromkeys(each.note for each in findings if each.outcome is worst and each.note)
-                results.append(StepResult(step, worst, list(notes), merged(_most_severe(findings))))
+                results.append(StepResult(step, worst, list(notes), merged(problems_of(findings))))
         return results
-
-    def weigh(self) -> None:
-        """Let the cause come first: a setting becomes critical with its effect, and a table that the checks
-        have emptied is only a consequence of servers that fail."""
-        critical = [each for each in self.findings if each.outcome is Outcome.CRITICAL]
-        kinds = {problem.kind for problem in problems_of(critical)}
-        severities = {kind: Severity.CRITICAL for kind, effect in EFFECTS.items() if effect in kinds}
-        if any(each.step in (Step.ROUTE, Step.SERVER, Step.WAY_BACK) for each in critical):
-            severities["no_server"] = Severity.WARNING
-        self.findings = [
-            failed(each.step, replace(each.problem, severity=severities[each.problem.kind]))
-            if each.problem is not None and each.problem.kind in severities
-            else each
-            for each in self.findings
-        ]
 
     def problems(self) -> list[Problem]:
         return [problem for result in self.steps() for problem in result.problems]
@@ -123,16 +106,6 @@ class Report:
     @property
     def has_failed(self) -> bool:
         return any(finding.outcome is Outcome.CRITICAL for finding in self.findings)
-
-
-def _most_severe(findings: Iterable[Finding]) -> list[Problem]:
-    """Return the problems. A suspicion that a probe has confirmed is critical too."""
-    problems = problems_of(findings)
-    confirmed = {(each.kind, each.what) for each in problems if each.severity is Severity.CRITICAL}
-    return [
-        replace(each, severity=Severity.CRITICAL) if (each.kind, each.what) in confirmed else each
-        for each in problems
-    ]
 
 
 def first_cause(problems: Iterable[Problem]) -> Problem | None:

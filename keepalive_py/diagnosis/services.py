@@ -6,7 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
-from keepalive_py.config.model import Config, Forwarding, Tunnel, VirtualServer
+from keepalive_py.config.blocks.virtual_server import SorryServer
+from keepalive_py.config.model import Config, Forwarding, RealServer, Tunnel, VirtualServer
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.plan.desired import local_addresses, place_in, slots
@@ -20,18 +21,20 @@ class Server(NamedTuple):
     endpoint: Endpoint
     forwarding: Forwarding
     tunnel: Tunnel = Tunnel()
+    is_sorry: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
     """`table_key` differs from `key` if its group is served by fwmark. `local` has the local addresses of
-    FULLNAT, each with the interface to which the daemon adds it, or ""."""
+    FULLNAT, each with the interface to which the daemon adds it, or "". `sorry`: the sorry server."""
 
     vs: VirtualServer
     key: ServiceKey
     table_key: ServiceKey
     servers: tuple[Server, ...]
     local: Mapping[Address, str]
+    sorry: tuple[Server, ...] = ()
 
     @property
     def address(self) -> Address | None:
@@ -43,7 +46,7 @@ class Service:
         return own is not None and own.address == wanted.address and wanted.port in (0, own.port)
 
     def name_of(self, server: Server) -> str:
-        return f"{server.endpoint} of {self.key}"
+        return f"{'sorry server ' * server.is_sorry}{server.endpoint} of {self.key}"
 
 
 def services_of(
@@ -53,15 +56,18 @@ def services_of(
         by_mark = marks.of_group(vs.group, vs.protocol) if vs.group is not None else ()
         table_keys = {key.family: key for key in by_mark}
         pool = local_addresses(vs, config)
+        members: list[RealServer | SorryServer] = [*vs.real_servers, *filter(None, [vs.sorry_server])]
         for slot in slots(vs, config):
             key = slot.service.key
             servers = tuple(
-                Server(endpoint, rs.forwarding, rs.tunnel)
-                for rs in vs.real_servers
+                Server(endpoint, rs.forwarding, rs.tunnel, rs is vs.sorry_server)
+                for rs in members
                 if (endpoint := place_in(slot, rs.endpoint, rs.forwarding)) is not None
             )
             local = {address: name for address, name in pool.items() if family_of(address) is key.family}
-            yield Service(vs, key, table_keys.get(key.family, key) if key.endpoint else key, servers, local)
+            count = len(servers) - (bool(servers) and servers[-1].is_sorry)
+            table_key = table_keys.get(key.family, key) if key.endpoint else key
+            yield Service(vs, key, table_key, servers[:count], local, servers[count:])
 
 
 class ManagedAddresses:

@@ -15,6 +15,7 @@ exception. Tests check this, and that encoded values are decoded unchanged.
 | `toa` | the address of a client in a TCP option | |
 | `dpvs` | services and real servers for the agent of DPVS | |
 | `agentx` | the messages of an SNMP subagent | RFC 2741 |
+| `probes` | the doctor's probes in tunnels, ARP and neighbour discovery, and their answers | see there |
 | `padding` | the payload of probes that have none of their own | |
 
 The messages of the kernel are in `kernel.codecs`.

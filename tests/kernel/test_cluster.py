@@ -124,11 +124,11 @@ def test_scenario(
             print(f"\n  {cluster.kind:5} {scenarios.title(scenario)}: {line}", end="")
 
 
-def test_the_doctor_and_the_status_find_nothing(cluster: Cluster) -> None:
+def test_the_doctor_and_the_status_find_nothing(cluster: Cluster, client: Client) -> None:
     cluster.wait_healthy()
     daemon = cluster.daemons[1]
     assert daemon.status()["problems"] == []
-    result = doctor(daemon.namespace, "--control", str(daemon.control))
+    result = doctor(daemon.namespace, "--control", str(daemon.control), "--wait", "30")
     assert result["state"] == "ok", result["summary"]
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import pytest
 from lab.needs import load
 from lab.site import VIP, Site, outcomes, service
+from lab.visitors import visiting
 
 from keepalive_py.lab.waiting import eventually
 
@@ -135,9 +136,12 @@ def test_a_correct_site_has_no_problem_and_stays_as_it_is(build, method):
     connections = len(site.node.proc_net("ip_vs_conn").splitlines())
     result = site.doctor()
     assert (result["state"], result["daemon_problems"]) == ("ok", []), result["summary"]
-    assert {*outcomes(result, 0).values(), *outcomes(result, 1).values()} == {"ok"}
+    assert outcomes(result, 0)["client"] == outcomes(result, 1)["client"] == "untested"
     assert len(site.node.proc_net("ip_vs_conn").splitlines()) == connections
     assert " 03 " not in site.servers[0].proc_net("tcp6")  # no probe was left in SYN_RECV
+    with visiting(lambda: all(site.connect(version=version, wait=True) for version in VIP)):
+        result = site.doctor("--wait", "30")
+    assert {*outcomes(result, 0).values(), *outcomes(result, 1).values()} == {"ok"}, result
     assert on_server(site, method)["state"] == "ok"
     assert site.doctor("--real-server", "-f", str(site.daemon.config), host=site.servers[0])["state"] == "ok"
 

@@ -1,6 +1,7 @@
 """A small site in which a node and its real servers share a LAN, set up correctly for a forwarding method.
 
-client 10.1.0.2 -- router -- 10.2.0.0/24: node .1, rs1 .11, rs2 .12, virtual address .100, router .254
+client 10.1.0.2 -- router -- 10.2.0.0/24: node .1, rs1 .11, rs2 .12, virtual address .100, router .254,
+                                          partner .2 (a second node)
 
 IPv6 has fd01:: and fd02:: with the same last numbers.
 """
@@ -47,8 +48,8 @@ class Site:
 
     def __init__(self, directory: Path, method: str) -> None:
         self._stack = contextlib.ExitStack()
-        self.hosts = {name: Namespace(name) for name in ("router", "client", "node", "rs1", "rs2")}
-        self.router, self.client, self.node, *self.servers = self.hosts.values()
+        self.hosts = {name: Namespace(name) for name in ("router", "client", "node", "partner", "rs1", "rs2")}
+        self.router, self.client, self.node, self.partner, *self.servers = self.hosts.values()
         self.daemon = PreloadedKeepalivePy(self.node, directory, options=("-G",))
         self.listeners: list[socket.socket] = []
         self._wire(method.split()[0])
@@ -64,12 +65,12 @@ class Site:
             for setting in ("ipv4.conf.all.send_redirects", "ipv4.conf.default.send_redirects"):
                 host.sysctl(f"net.{setting}", 0)
             for setting in ("ipv4.ip_forward", "ipv6.conf.all.forwarding"):
-                host.sysctl(f"net.{setting}", int(name in ("router", "node")))
+                host.sysctl(f"net.{setting}", int(name in ("router", "node", "partner")))
         for name, host in list(self.hosts.items())[1:]:
             link(host, "eth0", self.router, name)
         self.router.ip(
             "link add lan up type bridge mcast_snooping 0",
-            *(f"link set {name} master lan" for name in ("node", "rs1", "rs2")),
+            *(f"link set {name} master lan" for name in ("node", "partner", "rs1", "rs2")),
             *_addresses("lan", 2, 254),
             *_addresses("client", 1, 1),
             f"route add {VIP[6]} via fd02::1",
@@ -77,6 +78,7 @@ class Site:
         self.client.ip(*_addresses("eth0", 1, 2), *_default_routes(1, 1))
         on_lo = [f"address add {vip} dev lo" for vip in VIP.values()]
         self.node.ip(*_addresses("eth0", 2, 1), *_default_routes(2, 254), *on_lo)
+        self.partner.ip(*_addresses("eth0", 2, 2), *_default_routes(2, 254))
         for number, host in enumerate(self.servers, 11):
             host.sysctl("net.ipv4.conf.all.arp_ignore", 1)
             host.sysctl("net.ipv4.conf.all.arp_announce", 2)
@@ -128,9 +130,10 @@ class Site:
 
 
 def doctor(host: Namespace, *words: str) -> dict[str, Any]:
-    """Return the result of `keepalive-ctl doctor --json`, whose exit status has to fit it."""
+    """Return the result of `keepalive-ctl doctor --json`, whose exit status has to fit it. Without
+    `--wait` among the words it hardly waits for a client."""
     with contextlib.redirect_stdout(io.StringIO()) as output:
-        status = main(["doctor", "--json", "--namespace", str(host.path), *words])
+        status = main(["doctor", "--json", "--wait", "0.1", "--namespace", str(host.path), *words])
     result: dict[str, Any] = json.loads(output.getvalue())
     assert result["state"] == ("ok", "warning", "critical", "unknown")[status]
     return result

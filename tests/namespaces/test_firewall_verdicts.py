@@ -7,9 +7,9 @@ from ipaddress import ip_address
 import pytest
 
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet
-from keepalive_py.diagnosis.host import Host
 from keepalive_py.diagnosis.node_checks import SYN, dropped_from_outside
-from keepalive_py.diagnosis.ruleset import KernelRuleset
+from keepalive_py.kernel.host_network import Host
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.net import Family, Protocol
 

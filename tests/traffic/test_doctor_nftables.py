@@ -1,31 +1,159 @@
 """The diagnosis with the nftables dataplane, and the doctor as a command."""
 
+import subprocess
+import time
+from collections import Counter
+from contextlib import closing
+from ipaddress import ip_address
+from pathlib import Path
+
 import pytest
-from lab.chain import VIP, service
+from lab.chain import CLIENT, SERVERS, VIP, service
 from lab.site import doctor, outcomes
+from lab.visitors import request, visiting
+from strategies import loaded
 
 from keepalive_py.cli.ctl import main
+from keepalive_py.diagnosis import component
+from keepalive_py.diagnosis.host import sysctl_command
+from keepalive_py.kernel.codecs import nft_objects
+from keepalive_py.kernel.codecs.nft_trace import FIRST_PACKETS, MAX_CONNECTIONS, NEW_PER_SECOND
+from keepalive_py.kernel.codecs.nftables import GET_TABLE
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
+from keepalive_py.kernel.nft_tracer import Tracer
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import ServiceKey
 
 
 def test_a_lost_return_route_is_shown_and_explained(chain, capsys):
     chain.run(service(4, 80, method="NAT"), service(6, 80), service(4, 53, protocol="UDP"))
     control = ("--control", str(chain.daemon.control))
     result = doctor(chain.node, *control)
+    assert (result["state"], result["summary"]) == ("unknown", "no client was seen to get through")
+    assert [outcomes(result, index)["client"] for index in range(3)] == ["untested"] * 3
+    targets = ((VIP[4], 80, "TCP"), (VIP[6], 80, "TCP"), (VIP[4], 53, "UDP"))
+    with visiting(lambda: all(request(chain.client, *target) for target in targets)):
+        result = doctor(chain.node, *control, "--wait", "30")
     assert result["state"] == "ok", result["summary"]
-    assert {*outcomes(result, 0).values(), *outcomes(result, 1).values()} == {"ok"}
+    assert {each for index in range(2) for each in outcomes(result, index).values()} == {"ok"}
+    assert [step for step, outcome in outcomes(result, 2).items() if outcome != "ok"] == ["mtu"]
     chain.back.request("route", "add", dst="10.1.0.0/24", type="blackhole")
-    for _ in range(3):
-        connection = chain.open(chain.client, 4)
-        connection.setblocking(False)
-        connection.connect_ex((VIP[4], 80))
-    eventually(lambda: "half_open" in chain.problems(), within=60, what=chain.daemon.tail)
-    assert main(["doctor", f"{VIP[4]}:80", "--namespace", str(chain.node.path), *control]) == 2
+    with visiting(lambda: request(chain.client, VIP[4])):
+        eventually(lambda: "half_open" in chain.problems(), within=50, what=chain.daemon.tail)
+    place = ("--namespace", str(chain.node.path), *control)
+    assert main(["doctor", f"{VIP[4]}:80", "--wait", "0.1", *place]) == 2
     first, *others = capsys.readouterr().out.splitlines()
     assert first.startswith("CRITICAL: ")
     assert "no return route through this node" in first
     assert [line for line in others if not line.startswith(" ")] == [f"TCP {VIP[4]}:80"]
     assert any(line.endswith("ip route replace default via 10.3.0.1") for line in others)
+    assert any(line.startswith("  not seen  client          none has arrived in 0.1 s: ") for line in others)
+
+
+def examine(chain, *words):
+    return doctor(chain.node, "--control", str(chain.daemon.control), *words)
+
+
+def tables(chain):
+    def read():
+        with closing(KernelRuleset()) as ruleset:
+            return [each[1] for each in ruleset._list(GET_TABLE, 0) if b"doctor" in each[1]]
+
+    return chain.node.call(read)
+
+
+def test_the_rules_of_a_killed_doctor_vanish(chain):
+    chain.run(service())
+    program = Path(chain.daemon.program).with_name("keepalive-ctl")
+    words = [program, "doctor", "--control", chain.daemon.control, "--wait", "60"]
+    with chain.node.call(subprocess.Popen, words, stdout=subprocess.DEVNULL) as child:
+        try:
+            eventually(lambda: tables(chain), within=50, what="the table of the doctor")
+        finally:
+            child.kill()
+    assert tables(chain) == []
+
+
+def test_a_named_client_is_watched_alone(chain):
+    chain.run(service())
+    (other,) = chain.add_clients(4, [9])
+    chain.node.request("route", "add", dst=f"{other}/32", type="unreachable")
+    with visiting(lambda: [request(chain.client, VIP[4], source=each) for each in (CLIENT[4], other)][0]):
+        assert examine(chain, "--wait", "30", "--client", CLIENT[4])["state"] == "ok"
+        cause = examine(chain, "--wait", "30", "--client", other)["cause"]
+        nobody = examine(chain, "--wait", "1", "--client", "10.1.0.77")
+    assert (cause["kind"], cause["severity"]) == ("no_route_to_client", "critical")
+    assert nobody["state"] != "ok"
+    assert outcomes(nobody)["client"] == "untested"
+
+
+def test_a_flood_is_traced_only_in_part(chain):
+    chain.run(service(protocol="UDP"))
+    key = ServiceKey(Family.INET, Protocol.UDP, Endpoint(ip_address(VIP[4]), 80))
+    clients = [chain.connect(protocol="UDP") for _ in range(200)]
+    with closing(chain.node.call(Tracer, [key], None, ["up", "down"], with_conntrack=True)) as tracer:
+        began = time.monotonic()
+        for _ in range(30):
+            for client in clients:
+                client.send(b"?")
+            tracer.read(0.01)
+        seconds = time.monotonic() - began
+    counts = Counter(each.first.source for each in tracer.traces.all if each.first.target == key.endpoint)
+    assert 0 < len(counts) <= min(MAX_CONNECTIONS, NEW_PER_SECOND * (seconds + 1))
+    assert max(counts.values()) <= FIRST_PACKETS + seconds + 1
+
+
+def test_a_kernel_without_owned_tables_is_not_watched(chain, monkeypatch):
+    monkeypatch.setattr(nft_objects, "TABLE_OWNER", 1 << 20)  # which this kernel does not know either
+    chain.run(service())
+    result = examine(chain)
+    (step,) = (each for each in result["services"][0]["steps"] if each["step"] == "client")
+    assert (result["state"], step["outcome"]) == ("unknown", "untested")
+    assert "cannot watch packets" in step["notes"][0]
+    assert "Linux 5.13" in step["notes"][0]
+    assert outcomes(result)["server"] == "ok"
+
+
+def test_a_syn_proxy_raises_no_alarm(chain):
+    chain.run(service(4, 80, "syn_proxy"))
+    with visiting(lambda: request(chain.client, VIP[4])) as served:
+        result = examine(chain, "--wait", "30")
+    assert all(served)
+    assert (result["state"], outcomes(result)["client"]) == ("ok", "ok"), result["summary"]
+
+
+def inferred(host, text, dataplane="ipvs"):
+    """Return the problems that the daemon finds without a packet."""
+    config = loaded(text).config
+    return host.call(lambda: [each.kind for each in component._inspect(config, 0, dataplane)])
+
+
+def test_dr_needs_a_server_on_the_link_or_as_next_hop(chain):
+    def dr(address):
+        return service(method="DR", to_port=80, weights={"a": 1}).replace(SERVERS["a"][4], address)
+
+    chain.node.route("10.8.0.1/32", "10.3.0.2")
+    assert inferred(chain.node, dr("10.3.0.2")) == []
+    assert inferred(chain.node, dr("10.8.0.1")) == []
+    assert inferred(chain.node, dr("10.4.0.11")) == ["not_on_link"]
+
+
+@pytest.mark.parametrize(("priority", "kinds"), [(254, ["vrrp_no_accept"]), (255, [])])
+def test_no_accept_does_not_apply_to_the_owner(chain, priority, kinds):
+    instance = f"vrrp_instance v {{\ninterface up\nvirtual_router_id 1\npriority {priority}\nno_accept\n"
+    instance += f"virtual_ipaddress {{\n{VIP[4]}\n}}\n}}\n"
+    assert inferred(chain.node, instance + service(method="NAT")) == kinds
+
+
+def test_the_names_in_a_remedy_are_quoted(chain):
+    chain.server.connect("a;b", chain.client, "other")
+    chain.server.add_addresses("a;b", f"{VIP[4]}/24")
+    cause = doctor(chain.server, "--real-server", "--method", "DR", f"{VIP[4]}:80")["cause"]
+    assert cause["remedy"].startswith(f"ip address del {VIP[4]}/24 dev 'a;b'; ")
+    assert (
+        sysctl_command(Family.INET, "rp_filter", 0, "a;b.1") == "sysctl -w 'net.ipv4.conf.a;b/1.rp_filter=0'"
+    )
 
 
 @pytest.mark.parametrize(

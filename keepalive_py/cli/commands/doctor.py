@@ -1,4 +1,4 @@
-"""`keepalive-ctl doctor`: why does nothing get through? It changes nothing, and needs no daemon."""
+"""`keepalive-ctl doctor`: why does nothing get through? It needs no daemon, and leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -35,6 +35,11 @@ Row = dict[str, Any]
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
 COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
 MAX_TIMEOUT: Final = 60.0
+WAIT, WAIT_FOR_NAMED = 3.0, 30.0  # s
+# The daemon infers these. The doctor makes the same tests, and also knows what clients get.
+WEIGHED_KINDS: Final = frozenset((
+    "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
+))  # fmt: skip
 MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
 
 
@@ -48,6 +53,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timeout", type=seconds, default=1.0, metavar="SECONDS", help="wait so long for answers (default 1)"
     )
+    parser.add_argument(
+        "--wait", type=seconds, metavar="SECONDS",
+        help=f"wait so long for a client (default {WAIT:g}; with --client {WAIT_FOR_NAMED:g})",
+    )  # fmt: skip
+    parser.add_argument("--client", type=parse_address, metavar="ADDRESS", help="watch only this client")
     control_argument(parser)
     namespace_argument(parser)
     json_argument(parser)
@@ -68,6 +78,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         parser,
         "keepalive-ctl doctor",
         "keepalive-ctl doctor 192.0.2.10:80",
+        "keepalive-ctl doctor 192.0.2.10:80 --client 198.51.100.7",
         "keepalive-ctl doctor --real-server --method DR 192.0.2.10:80",
         "exit status: 0 no problem, 1 warning, 2 critical, 3 unknown",
     )
@@ -143,13 +154,22 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     chosen, only = select(config, args.service)
     settings = config.global_defs
     places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
+    wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
     examination = run_in(
         next((place for place in places if place is not None), None),
-        lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout).examine(chosen, only),
+        lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
+            chosen, only
+        ),
     )
     examination.gaps += [silence] if silence else []
+    is_explained = any(report.is_seen or report.problems() for report in examination.reports)
+    if examination.reports and not examination.gaps and not is_explained:
+        examination.gaps.append(
+            f"{args.client or 'no client'} was {'not ' * bool(args.client)}seen to get through"
+        )
     found = {problem.kind for report in examination.reports for problem in report.problems()}
     found |= {"half_open"} if found else set()  # a symptom of what was found
+    found |= WEIGHED_KINDS
     names = [report.service for report in examination.reports]
     return examination, [
         problem
@@ -213,8 +233,8 @@ def select(config: Config, name: str | None) -> tuple[Sequence[VirtualServer], E
 
 
 def examine_real_server(args: argparse.Namespace) -> list[Report]:
-    from keepalive_py.diagnosis.host import Host
     from keepalive_py.diagnosis.real_server import Role, examine
+    from keepalive_py.kernel.host_network import Host
 
     with contextlib.closing(Host()) as host:
         if args.method:
@@ -273,7 +293,7 @@ def all_clear(reports: Sequence[Report]) -> str:
     steps = (step for report in reports for step in report.steps())
     skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
     text = f"no problem found in {pluralize(len(reports), 'service')}"
-    return f"{text}; not tested: {', '.join(skipped)}" if skipped else text
+    return f"{text}; not seen: {', '.join(skipped)}" if skipped else text
 
 
 def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
@@ -296,7 +316,7 @@ def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer)
 
 
 def head(outcome: Outcome, step: str, paint: Colorizer) -> str:
-    word = f"{outcome.value:<10}"
+    word = f"{'not seen' if outcome is Outcome.UNTESTED else outcome.value:<10}"
     return f"  {paint(COLOURS[outcome], word) if outcome in COLOURS else word}{step:<16}"
 
 

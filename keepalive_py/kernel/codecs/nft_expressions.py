@@ -68,6 +68,7 @@ MARK: Final = Field("meta", number(2, nft.META_MARK), 4, nft.MARK)
 INPUT_INTERFACE: Final = Field("meta", number(2, 4), 4)
 # Of the connection, in whichever direction the packet goes.
 VIRTUAL, SERVER = _addresses(nft.CT_DST_IP, nft.CT_DST_IP6, ORIGINAL), _addresses(19, 21, REPLY)
+CLIENT, CLIENT_PORT = _addresses(19, 21, ORIGINAL), _tracked(11, ORIGINAL, 2, nft.PORT)
 VIRTUAL_PORT: Final = _tracked(nft.CT_PROTO_DST, ORIGINAL, 2, nft.PORT)
 SERVER_PORT: Final = _tracked(11, REPLY, 2, nft.PORT)
 DIRECTION: Final = Field("ct", number(2, 1), 1, TYPE_DIRECTION)
@@ -79,6 +80,10 @@ DROP: Final = expression("immediate", number(1, 0), nest(2, nest(2, number(1, 0)
 ACCEPT: Final = expression("immediate", number(1, 0), nest(2, nest(2, number(1, 1))))
 RESET: Final = expression("reject", number(1, 1))
 PORT_UNREACHABLE: Final = expression("reject", number(1, 2), attribute(2, b"\1"))
+
+TRACE: Final = expression("immediate", number(1, REGISTER), nest(2, attribute(1, b"\1"))) + expression(
+    "meta", number(2, 12), number(3, REGISTER)
+)
 
 
 def length_of(fields: tuple[Field, ...]) -> int:
@@ -228,10 +233,19 @@ def delete_from(name: str) -> bytes:
     return expression("dynset", text(1, name), number(3, 2), number(4, REGISTER))
 
 
-def exceeds_rate(name: str, per_second: int) -> bytes:
-    """Match the packets beyond a rate, which a set measures for each value that was loaded."""
+def _rate(per_second: int, burst: int, *, is_exceeded: bool) -> bytes:
     rate, unit = (attribute(kind, struct.pack(">Q", value)) for kind, value in ((1, per_second), (2, 1)))
-    limit = nest(7, text(1, "limit"), nest(2, rate, unit, number(3, per_second), number(4, 0), number(5, 1)))
+    return rate + unit + number(3, burst) + number(4, 0) + number(5, is_exceeded)
+
+
+def within_rate(per_second: int) -> bytes:
+    """Match the packets up to a rate."""
+    return expression("limit", _rate(per_second, per_second, is_exceeded=False))
+
+
+def exceeds_rate(name: str, per_second: int, burst: int = 0) -> bytes:
+    """Match the packets beyond a rate, which a set measures for each value that was loaded."""
+    limit = nest(7, text(1, "limit"), nest(2, _rate(per_second, burst or per_second, is_exceeded=True)))
     return expression("dynset", text(1, name), number(3, 0), number(4, REGISTER), limit)
 
 

@@ -37,9 +37,10 @@ from keepalive_py.kernel.codecs.nft_expressions import (
 from keepalive_py.kernel.codecs.nftables import attributes, nest, number, text, text_of
 
 DELETE_RULE, NEW_OBJECT, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 18, 22, 23
-PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING = range(5)
+PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
 SET_TIMEOUT, SET_DYNAMIC = 0x10, 0x20
 TABLE_DORMANT: Final = 0x1
+TABLE_OWNER: Final = 0x2
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
@@ -58,6 +59,7 @@ class Hook(NamedTuple):
     type: str
     number: int
     priority: int
+    device: str = ""  # of INGRESS
 
 
 class Chain(NamedTuple):
@@ -116,6 +118,10 @@ class TableCodec:
     def replacement(self) -> list[bytes]:
         """Encode an empty table in place of the present one."""
         return [*self.deletion(), self._message(nft.NEW_TABLE)]
+
+    def owned_creation(self) -> bytes:
+        """Encode a new table that the kernel removes when the sender's socket is closed (Linux 5.13)."""
+        return self._message(nft.NEW_TABLE, number(2, TABLE_OWNER))
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
         """Encode the difference. A set or a hook does not change while it has the same name."""
@@ -208,7 +214,8 @@ def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
 def _encode_hook(hook: Hook | None) -> bytes:
     if hook is None:
         return b""
-    return nest(4, number(1, hook.number), number(2, hook.priority & 0xFFFFFFFF)) + text(7, hook.type)
+    device = text(3, hook.device) if hook.device else b""
+    return nest(4, number(1, hook.number), number(2, hook.priority & 0xFFFFFFFF), device) + text(7, hook.type)
 
 
 def _encode_timeouts(timeouts: Timeouts) -> bytes:

@@ -9,12 +9,13 @@ from hypothesis import strategies as st
 
 from keepalive_py.config.model import Tunnel, TunnelChecksum, TunnelType
 from keepalive_py.dataplane.interface import Counters
-from keepalive_py.diagnosis import firewall, packets
+from keepalive_py.diagnosis import firewall
 from keepalive_py.diagnosis.half_open import HalfOpenTracker
 from keepalive_py.diagnosis.mtu import are_mostly_too_big
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged
 from keepalive_py.sessions.model import Session
+from keepalive_py.wire import probes as packets
 
 
 def sample(text):

@@ -77,9 +77,13 @@ async def test_without_forwarding(kernel, config, given_up):
         assert bool(lb.runtime.backend.unready_reasons()) == bool(given_up)
 
 
-@pytest.mark.parametrize(("dataplane", "given_up"), [("ipvs", []), ("nftables", [A])])
-def test_ipvs_delivers_udp_without_forwarding(dataplane, given_up):
-    config = loaded(service(f"{A} 514").replace("TCP", "UDP")).config
+@pytest.mark.parametrize(
+    ("dataplane", "method", "given_up"),
+    [("ipvs", "NAT", []), ("ipvs", "FNAT", [A]), ("nftables", "NAT", [A])],
+)
+def test_ipvs_delivers_udp_by_nat_without_forwarding(dataplane, method, given_up):
+    pool = "local_address_group p {\n10.9.0.1\n}\n"
+    config = loaded(pool + service(f"{A} 514", method).replace("TCP", "UDP\nladdr_group_name p")).config
     conditions = Conditions(forwarding_off=frozenset(Family))
     problems, fitness = component._find_obstacles(config, NO_MARKS, conditions, dataplane)
     assert list(map(str, fitness.obstacles)) == given_up

@@ -67,9 +67,11 @@ def _summed(source: Address, target: Address, protocol: int, body: bytes, at: in
     return ip_packet(source, target, protocol, body[:at] + total.to_bytes(2) + body[at + 2 :], hops)
 
 
-def segment(source: Endpoint, target: Endpoint, sequence: int, flags: int, padding: int = 0) -> bytes:
+def segment(
+    source: Endpoint, target: Endpoint, sequence: int, flags: int, padding: int = 0, hops: int = 64
+) -> bytes:
     body = tcp.encode(tcp.Segment(source, target, sequence % tcp.MODULUS, 0, flags, payload=bytes(padding)))
-    return ip_packet(source.address, target.address, TCP, body)
+    return ip_packet(source.address, target.address, TCP, body, hops)
 
 
 def datagram(source: Endpoint, target: Endpoint, payload: bytes = b"") -> bytes:
@@ -107,6 +109,11 @@ def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, byt
     group = IPv6Address(SOLICITED_NODE | int(address) & 0xFFFFFF)
     body = bytes([SOLICITATION]) + bytes(7) + address.packed + b"\x01\x01" + own_mac
     return ETHERTYPE[6], _summed(source, group, ICMP6, body, 2, hops=255)
+
+
+def everybody(address: Address) -> bytes:
+    """Return the link-layer address at which all owners of an address get the result of `who_has`."""
+    return b"\xff" * 6 if address.version == 4 else b"\x33\x33\xff" + address.packed[-3:]
 
 
 def claimed_address(ethertype: int, packet: bytes) -> Address | None:

@@ -1,4 +1,4 @@
-"""Read the filter rules that other programs have in nf_tables, as far as a packet reaches them."""
+"""Read the rules that other programs have in nf_tables, as far as a packet reaches them."""
 
 from __future__ import annotations
 
@@ -6,21 +6,24 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final
 
-from keepalive_py.diagnosis.firewall import (
+from keepalive_py.kernel.codecs import nftables as wire
+from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
+from keepalive_py.kernel.codecs.nft_rules import (
     ACCEPT,
     BaseChain,
+    Change,
     Fields,
     Rule,
     Set,
     Table,
     Verdict,
+    change_of,
+    decode_expressions,
     decode_verdict,
 )
-from keepalive_py.kernel.codecs import nftables as wire
-from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
 from keepalive_py.kernel.nft_socket import NfTables
 
-FAMILIES: Final = {1: "inet", 2: "ip", 10: "ip6"}
+FAMILIES: Final = (1, 2, 10)  # inet, ip, ip6
 NFPROTO_ARP: Final = 3
 DORMANT: Final = 1  # flag of a table
 INTERVAL, CONCATENATION = 0x4, 0x80  # flags of a set
@@ -29,7 +32,7 @@ FIRST_TRACKING_PRIORITY: Final = -200  # NF_IP_PRI_CONNTRACK
 
 
 class KernelRuleset(NfTables):
-    """A `firewall.Ruleset`. What was read is kept. The methods raise KeepaliveError and OSError."""
+    """What was read is kept. The methods raise KeepaliveError and OSError."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -51,15 +54,12 @@ class KernelRuleset(NfTables):
             and not (name := wire.text_of(fields[1])).startswith(wire.TABLE)
         }
         for fields in self._list(wire.GET_CHAIN, family) if tables else ():
-            if (table := wire.text_of(fields[1])) in tables and wire.text_of(fields.get(7, b"")) in (
-                "filter",
-                "route",
-            ):
+            if (table := wire.text_of(fields[1])) in tables and 4 in fields:
                 hook = dict(wire.attributes(fields[4]))
                 yield BaseChain(
                     Table(family, table), wire.text_of(fields[3]), int.from_bytes(hook[1]),
                     int.from_bytes(hook[2], signed=True),
-                    int.from_bytes(fields[5]) if 5 in fields else ACCEPT,
+                    int.from_bytes(fields[5]) if 5 in fields else ACCEPT, wire.text_of(fields[7]) == "nat",
                 )  # fmt: skip
 
     @cached_property
@@ -68,13 +68,19 @@ class KernelRuleset(NfTables):
         early = (chain for chain in self._base_chains if chain.priority <= FIRST_TRACKING_PRIORITY)
         return any(self.rules(chain.table, chain.name) for chain in early)
 
-    def filters_arp(self) -> bool:
-        return bool(self._list(wire.GET_RULE, NFPROTO_ARP))
+    def arp_tables(self) -> list[str]:
+        """Return the tables that have rules for ARP."""
+        return sorted({wire.text_of(fields[1]) for fields in self._list(wire.GET_RULE, NFPROTO_ARP)})
+
+    @cached_property
+    def sets_marks(self) -> bool:
+        rules = (Rule(0, list(decode_expressions(each.get(4, b"")))) for each in self._list(wire.GET_RULE, 0))
+        return Change.MARK in map(change_of, rules)
 
     def rules(self, table: Table, chain: str) -> Sequence[Rule]:
         if (table, chain) not in self._rules:
             self._rules[table, chain] = [
-                Rule(int.from_bytes(fields[3]), list(_expressions(fields.get(4, b""))))
+                Rule(int.from_bytes(fields[3]), list(decode_expressions(fields.get(4, b""))))
                 for fields in self._list(wire.GET_RULE, table.family, table.name, chain)
                 if (wire.text_of(fields[1]), wire.text_of(fields[2])) == (table.name, chain)
             ]
@@ -107,9 +113,3 @@ class KernelRuleset(NfTables):
     def _list(self, kind: int, family: int, *names: str, flags: int = NLM_F_DUMP) -> list[Fields]:
         body = b"".join(wire.text(number, name) for number, name in enumerate(names, 1))
         return [dict(wire.attributes(each)) for each in self._dump(wire.message(kind, flags, body, family))]
-
-
-def _expressions(raw: bytes) -> Iterator[tuple[str, Fields]]:
-    for _, expression in wire.attributes(raw):
-        fields = dict(wire.attributes(expression))
-        yield wire.text_of(fields[1]), dict(wire.attributes(fields.get(2, b"")))

@@ -1,0 +1,54 @@
+"""What may keep clients from a service of which none was seen. These are only suspicions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+
+from keepalive_py.config.model import Forwarding
+from keepalive_py.dataplane.fullnat.sysctl import link_setting
+from keepalive_py.diagnosis.firewall import Hook, possible_changes
+from keepalive_py.diagnosis.host import ANY_CLIENT, rp_filter_drops, sysctl_command
+from keepalive_py.diagnosis.node_checks import NodeChecks
+from keepalive_py.diagnosis.report import Finding, Step, failed
+from keepalive_py.diagnosis.services import Server, Service
+from keepalive_py.diagnosis.trace_checks import MISDIRECTED, hidden_clients
+from keepalive_py.kernel.codecs.nft_rules import Change
+from keepalive_py.net import Family
+from keepalive_py.problem import Problem
+from keepalive_py.sessions.model import Session
+
+
+def suspects(
+    checks: NodeChecks, service: Service, sessions: Iterable[tuple[Session, Server]], *, has_served: bool
+) -> Iterator[Finding]:
+    """`has_served`: the table has completed connections. Raises KeepaliveError, OSError."""
+    where, address = str(service.key), service.address
+    for session, server in sessions:
+        if server.forwarding is Forwarding.NAT and session.local not in (b"", session.client):
+            yield hidden_clients(where, f"{ip_address(session.client)} became {ip_address(session.local)}")
+            break
+    subnet = checks.host.subnet_of(address) if address and address.version == 4 else None
+    if subnet is not None and (drops := rp_filter_drops()):
+        link, back = subnet[0], checks.host.route(ANY_CLIENT[Family.INET])
+        mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
+        if mode == 1 and back is not None and back.link != link:
+            what = f"rp_filter may drop the clients on {link.name}: the default route is {back}"
+            remedy = sysctl_command(Family.INET, "rp_filter", 2, link.name)
+            yield failed(
+                Step.ROUTE, Problem("rp_filter", what, where, f"it has dropped {drops} packets", remedy)
+            )
+    if has_served:
+        return
+    if address is None and not checks.ruleset.sets_marks:
+        what, evidence = "nothing seems to set the firewall mark", "no rule of nf_tables sets a mark"
+        remedy = (
+            f"add a rule at prerouting, priority -150, that ends with `meta mark set {service.key.fwmark}`"
+        )
+        yield failed(Step.FIREWALL, Problem("mark_not_set", what, where, evidence, remedy))
+    needs_tracking = not checks.has_ipvs or bool(service.local)
+    for change, name in possible_changes(checks.ruleset, Hook.PREROUTING, checks.first_packet(service)):
+        if address and (change is Change.DNAT or (change is Change.NOTRACK and needs_tracking)):
+            kind, text = MISDIRECTED[change]
+            what, remedy = f"{text} packets that may be of clients", "exempt the service from that rule"
+            yield failed(Step.FIREWALL, Problem(kind, what, where, f"{name} {change.value}", remedy))

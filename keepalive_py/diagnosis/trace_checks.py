@@ -1,0 +1,277 @@
+"""Say how far the packets of a watched connection got, and what ended them."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from keepalive_py.config.model import Forwarding
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted, forwards_from, link_setting
+from keepalive_py.diagnosis.firewall import Packet
+from keepalive_py.diagnosis.host import rp_filter_drops, sysctl_command
+from keepalive_py.diagnosis.node_checks import NodeChecks, accepting_command
+from keepalive_py.diagnosis.report import Finding, Step, failed, passed
+from keepalive_py.diagnosis.services import TRANSLATED, Server
+from keepalive_py.diagnosis.watch import Connection
+from keepalive_py.kernel.codecs.nft_rules import Change, Table, change_of, rule_name
+from keepalive_py.kernel.codecs.nft_trace import DROP, Trace
+from keepalive_py.kernel.codecs.nftables import TABLE
+from keepalive_py.kernel.host_network import Arrival
+from keepalive_py.net import Address, Family, Protocol
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.wire.tcp import RST
+
+MISDIRECTED: Final = {
+    Change.NOTRACK: ("not_tracked", "NAT needs connection tracking, but a rule exempts"),
+    Change.DNAT: ("diverted", "another translation takes"),
+    Change.SNAT: ("diverted", "another translation changes the source of"),
+    Change.REWRITE: ("diverted", "a rule rewrites"),
+}
+MAX_RULE_NAMES: Final = 4
+
+
+class Sighting(NamedTuple):
+    """`server` is None if none was chosen, or the packets do not show it. `findings` has the steps that were
+    seen to work. `is_located`: `failure` has the cause, and not only the last place of the packet."""
+
+    client: Address
+    server: Server | None
+    is_complete: bool
+    findings: list[Finding]
+    failure: Finding | None = None
+    is_located: bool = False
+
+
+class TraceChecks:
+    """Judges one connection. `rp_filter_before` is the result of `rp_filter_drops` before it began."""
+
+    def __init__(self, checks: NodeChecks, connection: Connection, rp_filter_before: int) -> None:
+        self._checks, self._host, self._rp_filter_before = checks, checks.host, rp_filter_before
+        self._connection, self._service = connection, connection.service
+        self._request = max(connection.requests, key=lambda each: each.has_passed)
+        self._client, self._virtual = self._request.first.source, self._request.first.target
+        self._server = next(filter(self._is_chosen, self._service.servers), None)
+        self._is_routed = self._server is not None and self._server.forwarding not in TRANSLATED
+        self._is_balanced = self._server is not None
+        if self._server is not None and self._server.forwarding is Forwarding.DR:
+            self._server = None  # only its MAC address differs
+        self._findings = [passed(Step.CLIENT, f"packets arrive on {self._link(self._request)}")]
+        self._is_located = True
+
+    def judge(self) -> Sighting:
+        failure = self._failure()
+        is_complete = failure is None and self._connection.is_complete
+        if is_complete:
+            self._findings += [
+                passed(Step.FIREWALL, "the packets of a client pass"),
+                passed(Step.SERVER, "a client's connection completes"),
+                passed(Step.WAY_BACK, "the answers reach a client"),
+            ]
+        return Sighting(
+            self._client.address, self._server, is_complete, self._findings, failure, self._is_located
+        )
+
+    def _is_chosen(self, server: Server) -> bool:
+        request, target, own = self._request, self._request.last.target, server.endpoint
+        if server.forwarding in TRANSLATED:
+            return target.address == own.address and own.port in (0, target.port)
+        if "first_output" not in request.places:
+            return "last_input" in request.places and self._host.is_local(own.address)
+        return target.address == (self._virtual if server.forwarding is Forwarding.DR else own).address
+
+    def _failure(self) -> Finding | None:
+        connection, request = self._connection, self._request
+        lost = connection.dropped()
+        if not (connection.is_overdue or connection.is_complete):
+            return None
+        if lost is not None and _is_dropped_by_operator(lost):
+            return self._dropped(lost)
+        if self._service.vs.syn_proxy:
+            return None  # it takes the packets, and makes new ones
+        if _is_dropped_by_operator(first := connection.requests[0]) and (
+            problem := self._dropped(first).problem
+        ):
+            what = "the firewall drops the first attempt of clients, which delays them"
+            self._findings.append(
+                failed(Step.FIREWALL, replace(problem, what=what, severity=Severity.WARNING))
+            )
+        if not request.has_passed or not self._is_balanced:
+            if not connection.is_complete:
+                return self._astray(request)
+            what, remedy = "clients are served past the balancer", "remove the rule if it is not wanted"
+            problem = Problem("diverted", what, str(self._service.key), self._story(request), remedy)
+            self._findings.append(failed(Step.TABLE, problem))
+            return None
+        self._findings += [passed(Step.ROUTE, "a client's packet was sent on"), *self._source()]
+        if connection.is_complete:
+            return None
+        answer = next(filter(connection.is_right_answer, connection.answers), None)
+        if answer is None:
+            return self._astray(connection.answers[0]) if connection.answers else self._unanswered()
+        if any(each.first.flags & RST for each in connection.requests):
+            return None  # a scanner, or a client that has given up
+        if answer.first.flags & RST:
+            what = "the server refuses the clients"
+            remedy = "on the server: let the application listen on that address, and open its port"
+            return self._failed(Step.SERVER, "not_listening", what, f"{answer.first.source} resets", remedy)
+        if not connection.is_tcp:
+            return None
+        remedy = f"check the route of `{self._route_command(answer)}`, and the source filters behind it"
+        what = "the answers leave this node, but the client does not get them"
+        return self._failed(Step.WAY_BACK, "answers_lost", what, self._story(answer), remedy)
+
+    def _source(self) -> Iterator[Finding]:
+        source = self._request.last.source.address
+        if self._server is not None and self._server.forwarding is Forwarding.FNAT:
+            return
+        if self._is_routed or source == self._client.address:
+            yield passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
+        else:
+            yield hidden_clients(str(self._service.key), self._story(self._request))
+
+    def _unanswered(self) -> Finding | None:
+        request, source = self._request, self._request.last.source.address
+        is_fullnat = self._server is not None and self._server.forwarding is Forwarding.FNAT
+        expected = self._service.local if is_fullnat and self._service.local else (self._client.address,)
+        is_source_right = self._is_routed or source in expected or self._host.is_local(source)
+        if not is_source_right and (finding := self._misdirected(request, Change.SNAT, Change.NOTRACK)):
+            return finding
+        if not self._connection.is_tcp:
+            return None  # it may need no answer
+        taken, own = (
+            self._host.route(request.last.target.address, how) for how in (self._arrival(request), None)
+        )
+        self._is_located = taken is not None and str(taken) != str(own)
+        what = "the requests leave this node, but " + (
+            "the handshake does not complete" if self._is_routed else "no answer comes back"
+        )
+        remedy = "on the server: check the firewall, the listener and the route back"
+        if self._is_located:
+            remedy = f"correct the routing policy: see `{self._route_command(request)}` and `ip rule`"
+        return self._failed(Step.SERVER, "no_answer", what, self._story(request), remedy)
+
+    # ------------------------------------------------------------ packets that end on this node
+
+    def _dropped(self, trace: Trace) -> Finding:
+        event, header = trace.events[-1], trace.last
+        source, target = header.source, header.target
+        protocol = Protocol(header.protocol) if target.port else None
+        packet = Packet(
+            family=target.family, protocol=protocol, target=target.address, target_port=target.port
+        )
+        if trace in self._connection.answers:
+            packet = replace(packet, source=source.address, source_port=source.port)
+        table = Table(event.family, event.table)
+        what = f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._name(trace)}"
+        evidence = f"{rule_name(table, event.chain, event.handle)}: {self._story(trace)}"
+        remedy = accepting_command(table, event.chain, packet)
+        return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
+
+    def _astray(self, trace: Trace) -> Finding:
+        """Explain a packet that no rule of the operator has dropped, but that has not gone its way."""
+        if finding := self._misdirected(trace, Change.NOTRACK, Change.DNAT, Change.REWRITE):
+            return finding
+        if trace.has_left and (finding := self._misdirected(trace, Change.SNAT)):
+            return finding
+        if trace.places[-1:] == ["last_prerouting"]:
+            return self._unrouted(trace)
+        self._is_located = False
+        what = f"{self._name(trace)} are not passed on"
+        remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
+        return self._failed(Step.FORWARDING, "not_balanced", what, self._story(trace), remedy)
+
+    def _misdirected(self, trace: Trace, *suspects: Change) -> Finding | None:
+        needs_tracking = not self._checks.has_ipvs or bool(self._service.local)
+        for change, name in self._changes(trace):
+            if change in suspects and (needs_tracking or change is not Change.NOTRACK):
+                kind, text = MISDIRECTED[change]
+                what, remedy = f"{text} {self._name(trace)}", f"remove {name}, or exempt the service from it"
+                return self._failed(Step.FIREWALL, kind, what, self._story(trace), remedy)
+        return None
+
+    def _unrouted(self, trace: Trace) -> Finding:
+        """Name the test of the kernel's routing that has failed."""
+        source, target, link = trace.last.source.address, trace.last.target.address, self._link(trace)
+        family, step, packets = trace.last.target.family, Step.ROUTE, self._name(trace)
+        if target.is_loopback:
+            kind, what = "loopback_server", f"the kernel does not route {packets} to a loopback address"
+            remedy = "give the server an address of an interface"
+        elif not self._host.is_local(target) and not forwards_from(family, link):
+            step, kind, what = Step.FORWARDING, "forwarding_off", f"{link} does not forward {packets}"
+            remedy = f"sysctl -w {dotted(FORWARDING[family])}=1"
+            if family is Family.INET and link_setting(family, "all", "forwarding"):
+                remedy = sysctl_command(family, "forwarding", 1, link)
+        elif self._host.is_local(source):
+            kind, what = "own_source", f"{packets} come through this node from its own address, {source}"
+            remedy = "on the server: ip route replace default via ROUTER"
+            remedy += f"; or here: {sysctl_command(family, 'accept_local', 1, link)}"
+        elif rp_filter_drops() > self._rp_filter_before and self._host.route(target) is not None:
+            kind, what = "rp_filter", f"rp_filter drops {packets}: the route to {source} is not on {link}"
+            remedy = f"add that route, or: {sysctl_command(family, 'rp_filter', 0, 'all', link)}"
+        else:
+            kind = "no_route_to_client" if target == self._client.address else "no_route"
+            what = f"this node has no route for {packets}"
+            remedy = f"add a route, or correct `ip rule`, until `{self._route_command(trace)}` finds one"
+        return self._failed(step, kind, what, self._story(trace), remedy)
+
+    # ------------------------------------------------------------ texts
+
+    def _failed(self, step: Step, kind: str, what: str, evidence: str, remedy: str) -> Finding:
+        where = self._service.name_of(self._server) if self._server else str(self._service.key)
+        return failed(step, Problem(kind, what, where, evidence, remedy, Severity.CRITICAL), is_seen=True)
+
+    def _name(self, trace: Trace) -> str:
+        return "the packets of clients" if trace in self._connection.requests else "the answers of the server"
+
+    def _link(self, trace: Trace) -> str:
+        link = self._host.links.get(trace.incoming)
+        return link.name if link else "lo"
+
+    def _arrival(self, trace: Trace) -> Arrival | None:
+        """Return what the kernel knew when it routed a packet; None if it was sent as one of this host."""
+        if "first_output" in trace.places:
+            return None
+        return Arrival(trace.routed.source.address, trace.incoming, trace.mark)
+
+    def _route_command(self, trace: Trace) -> str:
+        words = ["ip", "route", "get", str(trace.last.target.address)]
+        if arrival := self._arrival(trace):
+            words += ["from", str(arrival.source), "iif", self._link(trace)]
+        return shlex.join([*words, "mark", str(trace.mark)] if trace.mark else words)
+
+    def _changes(self, trace: Trace) -> Iterator[tuple[Change, str]]:
+        """Yield the rules of the operator that have changed a packet."""
+        for event in trace.events:
+            if event.handle and not event.table.startswith(TABLE):
+                table = Table(event.family, event.table)
+                for rule in self._checks.ruleset.rules(table, event.chain):
+                    if rule.handle == event.handle and (change := change_of(rule)):
+                        yield change, rule_name(table, event.chain, rule.handle)
+
+    def _story(self, trace: Trace) -> str:
+        parts = [f"{trace.first.source} > {trace.first.target} came in on {self._link(trace)}"]
+        parts += [f"{name} {change.value}" for change, name in self._changes(trace)][:MAX_RULE_NAMES]
+        if trace.last[1:3] != trace.first[1:3]:
+            ends = (end if end.port else end.address for end in (trace.last.source, trace.last.target))
+            parts.append(f"it became {' > '.join(map(str, ends))}")
+        side, _, hook = (trace.places or ["first_prerouting"])[-1].partition("_")
+        if trace.has_left:
+            route = self._host.route(trace.last.target.address, self._arrival(trace))
+            parts.append(f"it left by the route {route}" if route and not self._is_routed else "it left")
+        elif trace.has_passed:
+            parts.append("it went to this node's own sockets")
+        else:
+            parts.append(f"it ended {'in' if side == 'first' else 'after'} the hook {hook}")
+        return "; ".join(parts)
+
+
+def _is_dropped_by_operator(trace: Trace) -> bool:
+    return trace.is_ended_by_rule and not trace.events[-1].table.startswith(TABLE)
+
+
+def hidden_clients(where: str, evidence: str) -> Finding:
+    what = "source NAT hides the addresses of the clients from the servers"
+    remedy = "if the servers need them: exempt the service from that rule, and route the answers to this node"
+    return failed(Step.CLIENT_ADDRESS, Problem("client_address_hidden", what, where, evidence, remedy))

@@ -1,0 +1,110 @@
+"""Watch the connections of real clients to some services, and sort their traced packets."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.diagnosis.services import Service
+from keepalive_py.kernel.codecs.nft_trace import Trace
+from keepalive_py.kernel.nft_tracer import Tracer
+from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
+
+WINDOW: Final = 0.8  # s from the first client of a service, in which others are followed too
+SYN_REPEAT_MARGIN: Final = 0.25  # s; a client repeats a lost SYN after 1 s, which is the default timeout
+
+
+@dataclass(slots=True)
+class Connection:
+    """`is_overdue`: it has had the time for an answer, and no packet of it was missed."""
+
+    service: Service
+    requests: list[Trace]
+    answers: list[Trace] = field(default_factory=list)
+    is_overdue: bool = False
+
+    @property
+    def client(self) -> Endpoint:
+        return self.requests[0].first.source
+
+    @property
+    def is_tcp(self) -> bool:
+        return self.requests[0].first.protocol == Protocol.TCP
+
+    @property
+    def is_complete(self) -> bool:
+        if self.is_tcp:
+            return any(
+                each.has_passed and each.first.flags & (SYN | ACK | RST) == ACK for each in self.requests
+            )
+        return any(map(self.is_right_answer, self.answers))
+
+    def is_right_answer(self, trace: Trace) -> bool:
+        ends = self.requests[0].first.target, self.client
+        return trace.has_left and (trace.last.source, trace.last.target) == ends
+
+    def dropped(self) -> Trace | None:
+        """Return a packet that a rule has ended, and of which no repetition has passed. The end of a
+        connection does not count: firewalls rightly drop what comes late."""
+        for traces in (self.requests, self.answers):
+            passed = {(each.first.flags, each.first.sequence) for each in traces if each.has_passed}
+            for each in traces:
+                is_lost = (each.first.flags, each.first.sequence) not in passed
+                if each.is_ended_by_rule and is_lost and not each.first.flags & (FIN | RST):
+                    return each
+        return None
+
+
+def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: float) -> list[Connection]:
+    """Wait up to `wait` seconds for a client of each service, then up to `timeout` for the answers."""
+    with contextlib.closing(tracer):
+        end, seen = time.monotonic() + wait, list[Connection]()
+        while tracer.is_complete and (now := time.monotonic()) < end:
+            tracer.read(0.1)
+            seen = connections(tracer.traces.all, services)
+            if len({each.service.key for each in seen}) == len(services):
+                end = min(end, now + WINDOW)
+        timeout += SYN_REPEAT_MARGIN
+        end = time.monotonic() + timeout
+        while tracer.is_complete and time.monotonic() < end and not all(each.is_complete for each in seen):
+            tracer.read(0.1)
+            seen = connections(tracer.traces.all, services)[: len(seen)]
+        tracer.finish()
+    seen = connections(tracer.traces.all, services)
+    for each in seen:
+        each.is_overdue = tracer.is_complete and time.monotonic() - each.requests[0].seen_at >= timeout
+    return seen
+
+
+def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:
+    by_ends: dict[tuple[Endpoint, Endpoint], Connection] = {}
+    by_answer: dict[tuple[Endpoint | None, Endpoint], Connection] = {}
+    for trace in traces:
+        source, target = trace.first.source, trace.first.target
+        if trace.places == ["first_ingress"] and not trace.is_ended_by_rule:
+            continue  # a bridge, a VLAN or a flowtable has taken it
+        if connection := by_ends.get((source, target)):
+            connection.requests.append(trace)
+        elif connection := by_answer.get((source, target)) or by_answer.get((None, target)):
+            connection.answers.append(trace)
+            continue
+        elif service := next((each for each in services if _begins(trace, each)), None):
+            connection = by_ends[source, target] = Connection(service, [trace])
+        else:
+            continue
+        by_answer[None, source] = by_answer[trace.last.target, trace.last.source] = connection
+    return list(by_ends.values())
+
+
+def _begins(trace: Trace, service: Service) -> bool:
+    key, header = service.key, trace.first
+    if header.target.family is not key.family or header.flags & ACK:
+        return False
+    if key.endpoint is None:
+        return trace.events[0].mark == key.fwmark
+    is_port = key.endpoint.port in (0, header.target.port)
+    return header.protocol == key.protocol and header.target.address == key.endpoint.address and is_port

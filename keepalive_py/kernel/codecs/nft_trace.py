@@ -1,0 +1,252 @@
+"""Rules that make nf_tables trace a few connections, and the kernel's reports about their packets. Pure.
+
+    first_ingress*, first_prerouting -> select   a first packet of a service: note its client
+    first_*                          -> follow   a packet from or to such a client: trace it
+    last_postrouting                             note the source that NAT has given to a client's packet
+
+The chains at both ends of each hook also show how far a packet got. No rule changes or drops a packet.
+
+Standard: linux/netfilter/nf_tables.h (enum nft_trace_attributes).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from keepalive_py.kernel.codecs import netlink
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.nft_frame import LOOPBACK
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Hook, Objects, Set
+from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
+
+if TYPE_CHECKING:
+    from keepalive_py.plan.table import ServiceKey
+
+GROUP: Final = 9  # NFNLGRP_NFTRACE
+MESSAGE: Final = nft.SUBSYSTEM << 8 | 17  # NFT_MSG_TRACE
+TABLE, CHAIN, HANDLE, TYPE, VERDICT, ID = range(1, 7)
+NETWORK_HEADER, TRANSPORT_HEADER, INCOMING, OUTGOING, MARK, POLICY = 8, 9, 10, 12, 14, 16
+DROP, ACCEPT, STOLEN, QUEUE, CONTINUE = 0, 1, 2, 3, -1
+
+FIRST, LAST = -(1 << 31), (1 << 31) - 1  # priorities
+BEFORE_NAT, BEFORE_IPVS = -101, 97  # at prerouting and at input
+HOOKS: Final = {
+    "ingress": objects.INGRESS, "prerouting": objects.PREROUTING, "input": objects.INPUT,
+    "forward": objects.FORWARD, "output": objects.OUTPUT, "postrouting": objects.POSTROUTING,
+}  # fmt: skip
+NEW_PER_SECOND: Final = 8  # connections of one service
+MAX_CONNECTIONS: Final = 64  # of one family
+FIRST_PACKETS: Final = 16  # of each direction of a connection; then one a second
+
+
+# ---------------------------------------------------------------- rules
+
+
+def tracing(
+    services: Sequence[ServiceKey], client: Address | None, devices: Iterable[str], *, with_conntrack: bool
+) -> Objects:
+    """Return the content of the table. `with_conntrack` finds the answers after source NAT, but would switch
+    conntrack on if it is not in use."""
+    families = sorted({key.family for key in services})
+    select, follow = rule.jump("select"), rule.jump("follow")
+    noting = tuple(_note_source(family, protocol) for family in families for protocol in Protocol)
+    table = Objects()
+    rules: tuple[bytes, ...]
+    for name, number in HOOKS.items():
+        rules = (select, follow) if name in ("ingress", "prerouting") else (follow,) * (name == "output")
+        for index, device in enumerate(devices if name == "ingress" else ("",)):
+            suffix = f"_{index}" if device else ""
+            table.chains[f"first_{name}{suffix}"] = Chain(rules, Hook("filter", number, FIRST, device))
+        if name != "ingress":
+            rules = noting if name == "postrouting" and with_conntrack else ()
+            table.chains[f"last_{name}"] = Chain(rules, Hook("filter", number, LAST))
+    by_address = [each for key in services if key.endpoint for each in _select(key, client)]
+    table.chains["select"] = Chain(tuple(by_address))
+    if by_mark := [each for key in services if not key.endpoint for each in _select(key, client)]:
+        for number, priority in ((objects.PREROUTING, BEFORE_NAT), (objects.INPUT, BEFORE_IPVS)):
+            table.chains[f"marked_{number}"] = Chain(tuple(by_mark), Hook("filter", number, priority))
+    table.chains["follow"] = Chain(tuple(each for family in families for each in _follow(family)))
+    for family in families:
+        digit, source, target = nft.DIGIT[family], rule.ENDS[family][:2], rule.ENDS[family][2:]
+        for name in ("translated", "requests", "answers"):
+            table.sets[name + digit] = Set(source, flags=SET_DYNAMIC, size=2 * MAX_CONNECTIONS)
+        table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
+        note = rule.only(family) + rule.load(*source) + rule.count_in(f"translated{digit}")
+        table.chains[f"translated{digit}"] = Chain((note,))
+        for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
+            excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
+            table.chains[name] = Chain((rule.only(family) + excess + rule.ACCEPT, rule.TRACE))
+    return table
+
+
+def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
+    if client is not None and family_of(client) is not key.family:
+        return
+    source, source_port, target, target_port = rule.ENDS[key.family]
+    match = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
+    match += rule.load(source) + rule.compare(client.packed) if client else b""
+    if key.endpoint is None:
+        match += rule.load(rule.MARK) + rule.compare(struct.pack("=I", key.fwmark))
+    else:
+        port = key.endpoint.port
+        match += rule.load(target) + rule.compare(key.endpoint.address.packed)
+        match += rule.load(target_port) + rule.compare(port.to_bytes(2)) if port else b""
+    note = rule.load(source, source_port) + rule.count_in(f"clients{nft.DIGIT[key.family]}")
+    note += b"" if key.endpoint else rule.jump(f"requests{nft.DIGIT[key.family]}")
+    for protocol in (key.protocol,) if key.protocol else Protocol:
+        is_first = rule.tcp_flags(rule.SYN, rule.SYN | rule.ACK) if protocol is Protocol.TCP else b""
+        yield rule.only(key.family, protocol) + match + is_first + rule.within_rate(NEW_PER_SECOND) + note
+
+
+def _follow(family: Family) -> Iterator[bytes]:
+    digit, source, target = nft.DIGIT[family], rule.ENDS[family][:2], rule.ENDS[family][2:]
+    for end, known, chain in (
+        (source, "clients", "requests"),
+        (target, "clients", "answers"),
+        (target, "translated", "answers"),
+    ):
+        yield rule.only(family) + rule.load(*end) + rule.is_in(known + digit) + rule.jump(chain + digit)
+
+
+def _note_source(family: Family, protocol: Protocol) -> bytes:
+    digit = nft.DIGIT[family]
+    is_request = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
+    is_chosen = rule.load(rule.CLIENT[family], rule.CLIENT_PORT) + rule.is_in(f"clients{digit}")
+    # With the packet's port in the same rule, nft(8) would list it in a form that it cannot load.
+    return rule.only(family, protocol) + is_request + is_chosen + rule.jump(f"translated{digit}")
+
+
+# ---------------------------------------------------------------- reports
+
+
+class Header(NamedTuple):
+    """Ports are 0 for a protocol without them; `flags` and `sequence` are those of TCP."""
+
+    protocol: int
+    source: Endpoint
+    target: Endpoint
+    hops: int
+    length: int
+    flags: int = 0
+    sequence: int = 0
+
+
+class Event(NamedTuple):
+    """A rule that has matched, or with `handle` 0 the end of a chain. Only the first event in a base chain
+    has the packet's `header`, which is as it was at that moment."""
+
+    packet: int
+    family: int
+    table: str
+    chain: str
+    handle: int
+    verdict: int
+    incoming: int
+    outgoing: int
+    mark: int
+    header: Header | None
+
+
+def decode(payload: memoryview) -> Event:
+    """Decode a message of the type MESSAGE. Raises WireError."""
+    fields = netlink.attributes(payload[netlink.NETFILTER.size :])
+
+    def number(kind: int) -> int:
+        return int.from_bytes(fields.get(kind, b""))
+
+    verdict = number(POLICY) if POLICY in fields else CONTINUE
+    if VERDICT in fields:
+        verdict = int.from_bytes(netlink.attributes(fields[VERDICT])[1], signed=True)
+    return Event(
+        number(ID), payload[0], netlink.text(fields[TABLE]), netlink.text(fields[CHAIN]), number(HANDLE),
+        verdict if verdict < 0 else verdict & 0xFF,  # the other bits have an errno or a queue
+        number(INCOMING), number(OUTGOING), number(MARK),
+        _header(bytes(fields.get(NETWORK_HEADER, b"")), bytes(fields.get(TRANSPORT_HEADER, b""))),
+    )  # fmt: skip
+
+
+def _header(network: bytes, transport: bytes) -> Header | None:
+    if len(network) >= 20 and network[0] >> 4 == 4:
+        length, hops, protocol, source, target = struct.unpack_from(">2xH4xBB2x4s4s", network)
+    elif len(network) >= 40 and network[0] >> 4 == 6:
+        length, protocol, hops, source, target = struct.unpack_from(">4xHBB16s16s", network)
+    else:
+        return None
+    has_ports = protocol in tuple(Protocol) and len(transport) >= 4
+    ports = struct.unpack_from(">HH", transport) if has_ports else (0, 0)
+    ends = Endpoint(ip_address(source), ports[0]), Endpoint(ip_address(target), ports[1])
+    if protocol != Protocol.TCP or len(transport) < 14:
+        return Header(protocol, *ends, hops, length)
+    return Header(protocol, *ends, hops, length, transport[13], int.from_bytes(transport[4:8]))
+
+
+class Trace:
+    """The events of one packet. `first` and `last` are its header at the first and at the last of them,
+    `routed` and `mark` are as routing has found them. `places` are the chains at the ends of hooks that it
+    has reached, such as `first_input`."""
+
+    def __init__(self, header: Header, seen_at: float) -> None:
+        self.first = self.routed = self.last = header
+        self.mark = 0
+        self.seen_at = seen_at
+        self.events: list[Event] = []
+        self.places: list[str] = []
+
+    @property
+    def incoming(self) -> int:
+        """The interface on which IP has received it, which can be above the one on which it came in."""
+        return next((each.incoming for each in reversed(self.events) if each.incoming), 0)
+
+    @property
+    def is_ended_by_rule(self) -> bool:
+        return self.events[-1].verdict in (DROP, STOLEN, QUEUE)
+
+    @property
+    def has_left(self) -> bool:
+        return "last_postrouting" in self.places and not self.is_ended_by_rule
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether it has left, or was given to a program of this host."""
+        return self.has_left or ("last_input" in self.places and not self.is_ended_by_rule)
+
+
+class Traces:
+    """Sorts events by packet. `table` has the rules of `tracing`."""
+
+    def __init__(self, table: str) -> None:
+        self.all: list[Trace] = []
+        self._table = table
+        self._by_packet: dict[int, Trace] = {}
+
+    def add(self, event: Event, now: float, *, may_begin: bool = True) -> None:
+        is_own = event.table == self._table
+        trace = self._by_packet.get(event.packet)
+        # The kernel's number stands for a buffer and a connection, and so comes again. But only a packet that
+        # was not traced before has its header in the event of the rule that switches tracing on.
+        if is_own and event.header and event.chain.startswith(("requests", "answers")):
+            trace = Trace(event.header, now)
+            self.all += [trace] if may_begin else []
+        elif is_own and event.header and event.chain == "first_output":
+            trace = trace if trace and trace.places[-1:] == ["first_input"] else self._copied()
+        if trace is None:
+            self._by_packet.pop(event.packet, None)
+            return
+        self._by_packet[event.packet] = trace
+        trace.events.append(event)
+        trace.last = event.header or trace.last
+        place = "_".join(event.chain.split("_")[:2])
+        if is_own and place.startswith(("first_", "last_")) and trace.places[-1:] != [place]:
+            trace.places.append(place)
+            if place == "last_prerouting":
+                trace.routed, trace.mark = trace.last, event.mark
+
+    def _copied(self) -> Trace | None:
+        """Find the packet that IPVS has moved into a larger buffer, for the header of a tunnel."""
+        recent = reversed(self.all[-8:])
+        return next((trace for trace in recent if trace.places[-1:] == ["first_input"]), None)

@@ -1,0 +1,81 @@
+"""Trace the first packets of a few connections through the hooks of netfilter."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import secrets
+import select
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from keepalive_py.errors import FeatureMissing, KernelError
+from keepalive_py.kernel.codecs import nft_trace
+from keepalive_py.kernel.codecs.nft_objects import Objects, TableCodec
+from keepalive_py.kernel.codecs.nftables import TABLE
+from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.net import Address
+
+if TYPE_CHECKING:
+    from keepalive_py.plan.table import ServiceKey
+
+NEEDS: Final = "Linux 5.13 with nf_tables, which removes the table of a process that has ended"
+MAX_EVENTS: Final = 100_000
+MAX_DEVICES: Final = 64  # whose ingress is watched
+LAST_EVENTS_TIME: Final = 0.03  # s in which a packet gets through the kernel
+
+
+class Tracer:
+    """The table belongs to a socket, so it vanishes with `close` or with the process, however that ends.
+
+    `is_complete` is False once events were lost; a packet may then have got further than its trace."""
+
+    def __init__(
+        self, services: Sequence[ServiceKey], client: Address | None, devices: Sequence[str], *,
+        with_conntrack: bool,
+    ) -> None:  # fmt: skip
+        """Start in the network namespace of the calling thread. Raises KeepaliveError, OSError."""
+        codec = TableCodec(f"{TABLE}_doctor_{secrets.token_hex(4)}")
+        self.traces = nft_trace.Traces(codec.name)
+        self.is_complete = True
+        self._count = 0
+        with contextlib.ExitStack() as sockets:
+            owner = sockets.enter_context(contextlib.closing(NfTables()))
+            self._events = sockets.enter_context(NetlinkSocket(NETLINK_NETFILTER))
+            self._events.set_membership(nft_trace.GROUP, True)
+            try:
+                owner.transact([codec.owned_creation()])
+            except KernelError as error:
+                if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):
+                    raise FeatureMissing("tracing", NEEDS) from error
+                raise
+            plain, whole = (
+                nft_trace.tracing(services, client, each, with_conntrack=with_conntrack)
+                for each in ((), devices[:MAX_DEVICES])
+            )
+            try:
+                owner.transact(list(codec.changes(Objects(), whole)))
+            except KernelError:  # a kernel may lack the hook ingress, and a device may be gone
+                owner.transact(list(codec.changes(Objects(), plain)))
+            self._sockets = sockets.pop_all()
+
+    def close(self) -> None:
+        self._sockets.close()
+
+    def read(self, seconds: float, *, may_begin: bool = True) -> None:
+        deadline = time.monotonic() + seconds
+        while self.is_complete and (left := deadline - time.monotonic()) > 0:
+            select.select([self._events], [], [], left)
+            for message in self._events.notifications():
+                self._count += 1
+                if message is None or self._count > MAX_EVENTS:
+                    self.is_complete = False
+                    return
+                if message.type == nft_trace.MESSAGE:
+                    self.traces.add(nft_trace.decode(message.payload), time.monotonic(), may_begin=may_begin)
+
+    def finish(self) -> None:
+        """Read the rest of the packets that are on their way."""
+        self.read(LAST_EVENTS_TIME, may_begin=False)

@@ -1,0 +1,31 @@
+"""The verdicts against real clients, with IPVS.
+
+Only what nftables cannot forward runs by default; KEEPALIVE_ALL_SETUPS=1 runs everything."""
+
+import os
+
+import pytest
+from lab.generated_faults import run_cases
+from lab.needs import load
+from lab.setups import MISTAKES, WORKING, check_mistake, check_working
+
+
+def chosen(setups):
+    return [
+        name for name, each in setups.items() if each.needs_ipvs or os.environ.get("KEEPALIVE_ALL_SETUPS")
+    ]
+
+
+@pytest.mark.parametrize("name", chosen(WORKING))
+def test_a_working_setup_keeps_its_address_and_raises_nothing_critical(tmp_path, name):
+    check_working(tmp_path, name)
+
+
+@pytest.mark.parametrize("name", chosen(MISTAKES))
+def test_a_mistake_is_named_and_leaves_a_master(tmp_path, name):
+    load("ipip", "ip6_tunnel")
+    check_mistake(tmp_path, name)
+
+
+def test_the_verdict_on_a_generated_change_is_that_of_the_clients():
+    assert [each.text for each in run_cases("ipvs", range(3)) if not each.is_named] == []

@@ -1,0 +1,201 @@
+"""Put a random rule, route or setting on a node, and compare the doctor's verdict with that of real clients.
+
+    PYTHONPATH=tests python -m lab.generated_faults CASES [--first SEED] [--dataplane ipvs] [--jobs N]
+
+Whether a change is a fault is not generated: the clients decide. It needs root, nft and ip.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from lab.chain import CLIENT, PORT, SERVERS, VIP, Chain, both, service
+from lab.site import doctor
+from lab.visitors import request, visiting
+
+CASES_PER_NODE = 5  # which see the connections that the earlier ones have left
+NAMED_SHARE = 0.95
+HOOKS = ("prerouting", "prerouting", "input", "forward", "forward", "output", "postrouting", "postrouting")
+
+
+class Change(NamedTuple):
+    """`place` is the text by which the doctor names it."""
+
+    command: str
+    undo: str
+    place: str
+
+
+class Result(NamedTuple):
+    seed: int
+    clients_fail: bool
+    agrees: bool
+    is_named: bool
+    text: str
+
+
+def _in_table(random: Random, family: str, head: str, rule: str) -> Change:
+    table = f"t{random.randrange(10**6)}"
+    chains = f"chain c {{ {head}; {rule}; }}"
+    if random.random() < 0.3:
+        chains = f"chain inner {{ {rule}; }}; chain c {{ {head}; counter; jump inner; }}"
+    return Change(
+        f"nft 'table {family} {table} {{ {chains}; }}'", f"nft delete table {family} {table}", table
+    )
+
+
+def _matches(version: int, protocol: str) -> list[list[str]]:
+    """Return matches for requests and for answers, each before or after the translation."""
+    ip, name = "ip" if version == 4 else "ip6", protocol.lower()
+    servers = ", ".join(each[version] for each in SERVERS.values())
+    requests = [f"{ip} daddr {VIP[version]}", f"{ip} daddr {{ {servers} }}", f"{ip} saddr {CLIENT[version]}"]
+    requests += [f"{name} dport 80", f"{name} dport {PORT}", f"{ip} daddr {SERVERS['b'][version]}"]
+    answers = [f"{ip} saddr {VIP[version]}", f"{ip} saddr {{ {servers} }}", f"{ip} daddr {CLIENT[version]}"]
+    answers += [f"{name} sport 80", f"{name} sport {PORT}"]
+    requests += [f"{name} dport {{ 80, {PORT} }}"] * 5  # wherever the rule stands
+    answers += [f"{name} sport {{ 80, {PORT} }}"] * 5
+    return [[f"meta l4proto {name} {each}" for each in side] for side in (requests, answers)]
+
+
+def filter_rule(random: Random, version: int, protocol: str) -> Change:
+    family = random.choice(("inet", "ip" if version == 4 else "ip6", "netdev"))
+    hook, priority = random.choice(HOOKS), random.choice((-450, -300, -150, -100, -1, 0, 50, 100, 300, 5000))
+    match = random.choice([each for side in _matches(version, protocol) for each in side])
+    actions = [*["drop"] * 8, "counter", "accept", "meta mark set 9"]
+    if family == "netdev":
+        hook = f"{random.choice(('ingress', 'egress'))} device {random.choice(('up', 'down'))}"
+    else:
+        match += random.choice((*[""] * 6, " ct state new", " ct state established", " ct state invalid"))
+        actions += ["reject"] * 5 * (hook != "postrouting")
+    if protocol == "TCP":
+        match += random.choice((*[""] * 6, " tcp flags syn", " tcp flags psh", " tcp flags urg"))
+    head = f"type filter hook {hook} priority {priority}"
+    if random.random() < 0.15:
+        spared = (
+            "meta l4proto ipv6-icmp accept; meta protocol arp accept"
+            if family == "netdev"
+            else ("meta l4proto ipv6-icmp accept")
+        )
+        return _in_table(random, family, f"{head}; policy drop", f"{spared}; {match} accept")
+    return _in_table(random, family, head, f"{match} {random.choice(actions)}")
+
+
+def notrack_rule(random: Random, version: int, protocol: str) -> Change:
+    head = f"type filter hook {random.choice(('prerouting', 'prerouting', 'output'))} priority "
+    head += str(random.choice((-400, -300, -201, -150)))
+    match = random.choice(random.choice(_matches(version, protocol)))
+    return _in_table(
+        random, random.choice(("inet", "ip" if version == 4 else "ip6")), head, f"{match} notrack"
+    )
+
+
+def nat_rule(random: Random, version: int, protocol: str) -> Change:
+    stranger = both(random.choice(("10.4.0.77", "10.3.0.77", "10.1.0.77")))[version]
+    hook, action = random.choice((
+        ("prerouting", f"dnat to {stranger}"), ("prerouting", "redirect to :81"),
+        ("output", f"dnat to {stranger}"),
+        ("postrouting", f"snat to {both('10.4.0.77')[version]}"), ("postrouting", "masquerade"),
+    ))  # fmt: skip
+    head = f"type nat hook {hook} priority {random.choice((-150, -100, -50, 0, 50, 100, 150))}"
+    match = random.choice(_matches(version, protocol)[0])
+    return _in_table(random, "ip" if version == 4 else "ip6", head, f"{match} {action}")
+
+
+def route(random: Random, version: int, protocol: str) -> Change:
+    ip = f"ip -{version}"
+    address, beside, away = random.choice((
+        (CLIENT, "10.2.0.77", "10.3.0.2"), (SERVERS["b"], "10.3.0.77", "10.2.0.1"),
+        (both("10.4.0.99"), "10.3.0.77", "10.2.0.1"),
+    ))  # fmt: skip
+    target = address[version]
+    entry = random.choice((
+        f"blackhole {target}", f"unreachable {target}", f"prohibit {target}",
+        f"{target} via {both(beside)[version]}", f"{target} via {both(away)[version]}",
+    ))  # fmt: skip
+    if random.random() < 0.5:
+        return Change(f"{ip} route add {entry}", f"{ip} route del {entry}", "route")
+    rule = f"{random.choice(('iif up', 'iif down', f'to {target}', 'fwmark 9'))} lookup 9"
+    command = f"{ip} route add {entry} table 9; {ip} rule add {rule}"
+    return Change(command, f"{ip} route flush table 9; {ip} rule del {rule}", "route")
+
+
+def setting(random: Random, version: int, protocol: str) -> Change:
+    link = random.choice(("all", "up", "down"))
+    name = f"net.ipv{version}.conf.{link}.forwarding"
+    if version == 6 or random.random() < 0.5:
+        return Change(f"sysctl -w {name}=0", f"sysctl -w {name}=1", "forwarding")
+    name = f"net.ipv4.conf.{link}.rp_filter"
+    # The answers then have a second way to the client, as with two uplinks.
+    detour = random.choice(("true", "ip route %s 10.1.0.1 via 10.3.0.2"))
+    command = f"sysctl -w {name}={random.choice((1, 1, 2))}; {detour.replace('%s', 'add')}"
+    return Change(command, f"sysctl -w {name}=0; {detour.replace('%s', 'del')}", "rp_filter")
+
+
+KINDS = {
+    "TCP": [filter_rule] * 5 + [notrack_rule, nat_rule, nat_rule, route, route, setting],
+    # A datagram that leaves the node and gets no answer may need none.
+    "UDP": [filter_rule],
+}
+
+
+def run_case(chain: Chain, seed: int) -> Result:
+    random = Random(seed)
+    version, method = random.choice((4, 4, 6)), random.choice(("NAT", "FNAT"))
+    protocol = random.choice(("TCP",) * 5 + ("UDP",))
+    change = random.choice(KINDS[protocol])(random, version, protocol)
+    ask = partial(request, chain.client, VIP[version], 80, protocol)
+    chain.run(service(version, 80, method=method, protocol=protocol))
+    assert any(ask() for _ in range(3)), f"seed {seed}: the service does not work before the change"
+    chain.node.output(["sh", "-ec", change.command])
+    with visiting(ask) as served:
+        result = doctor(chain.node, "--control", str(chain.daemon.control), "--wait", "10")
+    chain.node.output(["sh", "-ec", change.undo])
+    clients_fail, cause = not all(served), " ".join((result["cause"] or {}).values())
+    agrees = (result["state"] == "critical") == clients_fail
+    text = f"seed {seed}, {method} {protocol}: {change.command}\n    {sum(served)} of {len(served)} served; "
+    text += f"{result['state']}: {cause or result['summary']}"
+    return Result(seed, clients_fail, agrees, agrees and (not clients_fail or change.place in cause), text)
+
+
+def run_cases(dataplane: str, seeds: range) -> list[Result]:
+    with tempfile.TemporaryDirectory() as directory, closing(Chain(Path(directory), dataplane)) as chain:
+        # A router that has a second way to the client, which `setting` uses.
+        chain.back.connect("side", chain.front, "side")
+        chain.back.ip(
+            "route add 10.1.0.0/24 via inet6 fe80::1 dev side table 7", "rule add from 192.0.2.1 lookup 7"
+        )
+        chain.front.ip("address add fe80::1/64 dev side nodad")
+        return [run_case(chain, seed) for seed in seeds]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("cases", type=int)
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--dataplane", default="nftables")
+    parser.add_argument("--jobs", type=int, default=4)
+    args = parser.parse_args()
+    seeds = range(args.first, args.first + args.cases)
+    batches = [seeds[start : start + CASES_PER_NODE] for start in range(0, len(seeds), CASES_PER_NODE)]
+    results = []
+    with ProcessPoolExecutor(args.jobs) as pool:
+        for batch in pool.map(partial(run_cases, args.dataplane), batches):
+            results += batch
+            for each in (each for each in batch if not each.is_named):
+                print("NOT NAMED" if each.agrees else "DISAGREES", each.text, flush=True)
+    faults = [each for each in results if each.clients_fail]
+    agreeing, named = sum(each.agrees for each in results), sum(each.is_named for each in faults)
+    print(f"{agreeing} of {len(results)} verdicts agree; {named} of {len(faults)} faults are named")
+    return int(agreeing < len(results) or named < NAMED_SHARE * len(faults))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,104 @@
+"""The verdicts of the doctor, of the status and of VRRP against real clients, with the nftables dataplane."""
+
+import socket
+from contextlib import closing
+from ipaddress import ip_address
+
+import pytest
+from lab.daemons import Keepalived
+from lab.generated_faults import run_cases
+from lab.setups import (
+    MISTAKES,
+    NO_FORWARDING,
+    WORKING,
+    Pair,
+    Setup,
+    V,
+    check_mistake,
+    check_working,
+    instance,
+    rule,
+    running,
+)
+from lab.site import outcomes, service
+from lab.visitors import visiting
+
+from keepalive_py.kernel.nft_tracer import Tracer
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import ServiceKey
+
+
+@pytest.mark.parametrize("name", [name for name, setup in WORKING.items() if not setup.needs_ipvs])
+def test_a_working_setup_keeps_its_address_and_raises_nothing_critical(tmp_path, name):
+    check_working(tmp_path, name)
+
+
+@pytest.mark.parametrize("name", [name for name, setup in MISTAKES.items() if not setup.needs_ipvs])
+def test_a_mistake_is_named_and_leaves_a_master(tmp_path, name):
+    check_mistake(tmp_path, name)
+
+
+@pytest.mark.parametrize("first", [0, 5])
+def test_the_verdict_on_a_generated_change_is_that_of_the_clients(first):
+    results = run_cases("nftables", range(first, first + 5))
+    assert [each.text for each in results if not each.is_named] == []
+    assert {each.clients_fail for each in results} == {True, False}
+
+
+def test_the_remedy_for_a_watched_drop_works(tmp_path):
+    setup = Setup(nodes=rule("filter", "postrouting", 300, "ip daddr 10.1.0.2 meta length > 0 drop"))
+    with running(tmp_path, setup) as pair:
+        with visiting(pair.ask):
+            cause = pair.doctor("--wait", "30")["cause"]
+        assert (cause["what"], pair.ask()) == ("the firewall drops the answers of the server", False)
+        pair.node.output(["sh", "-ec", cause["remedy"]])
+        assert pair.ask()
+
+
+def test_a_service_by_mark_is_watched(tmp_path):
+    marking = rule("filter", "prerouting", -150, f"ip daddr {V} tcp dport 80 meta mark set 7")
+    with running(
+        tmp_path, Setup(config=service("NAT").replace(f"{V} 80", "fwmark 7"), nodes=marking)
+    ) as pair:
+        with visiting(pair.ask):
+            result = pair.doctor("--wait", "30")
+        assert (result["state"], outcomes(result)["client"], outcomes(result)["firewall"]) == ("ok",) * 3
+
+
+def test_a_lost_syn_whose_repetition_passes_is_a_warning(tmp_path):
+    with running(tmp_path, Setup(nodes=rule("filter", "forward", 0, "ip daddr 10.2.0.12 drop"))) as pair:
+
+        def patiently():
+            with pair.client.call(socket.socket) as client:
+                client.settimeout(30)
+                return client.connect_ex((V, 80)) == 0
+
+        with visiting(patiently) as served:
+            result = pair.doctor("--wait", "30", "--timeout", "20")
+        assert all(served)
+        assert (result["state"], result["cause"]["kind"]) == ("warning", "firewall_drops")
+
+
+def test_nft_can_load_its_listing_of_the_tracing_rules(tmp_path):
+    keys = [
+        ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address(V), 80)),
+        ServiceKey(Family.INET6, fwmark=3),
+    ]
+    with closing(Pair(tmp_path, Setup())) as pair:
+        with closing(pair.node.call(Tracer, keys, None, ["eth0"], with_conntrack=True)):
+            listing = pair.node.output(["nft", "list", "ruleset"])
+        assert "nftrace" in listing
+        pair.node.output(["nft", "-f", "-"], stdin=listing)
+        assert pair.node.output(["nft", "list", "ruleset"]) == ""
+
+
+def test_keepalived_takes_over_from_a_node_that_cannot_forward(tmp_path):
+    with closing(Pair(tmp_path, Setup(nodes=NO_FORWARDING))) as pair:
+        pair.start(instance(150, V) + service("NAT"))
+        pair.wait_master(pair.node)
+        pair.backup = Keepalived(pair.partner, tmp_path / "partner")
+        pair.backup.config.write_text(instance(100, V, more="nopreempt"))
+        pair.backup.start()
+        pair.wait_master(pair.partner)
+        pair.node.sysctl("net.ipv4.ip_forward", 1)
+        pair.wait_master(pair.node)
