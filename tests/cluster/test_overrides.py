@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -116,12 +117,11 @@ async def test_an_old_backup_brings_no_old_overrides(cluster: list[Node], etcd: 
     etcd.wait_ready()
     keys = ""
     deadline = time.monotonic() + 20
-    while "repaired" not in keys or "web/overrides/10.0.0.1\n" in keys:
+    while "repaired" not in keys or re.findall("web/overrides/(.+)", keys) != ["10.0.0.2"]:
         assert time.monotonic() < deadline, keys
         await wait_tables(cluster, {A: 1, B: 7}, within=0)
         keys = etcd.control("get", "--prefix", "--keys-only", "/keepalive_py/").stdout
         await asyncio.sleep(0.1)
-    assert "web/overrides/10.0.0.2\n" in keys
     assert await cluster[1].ctl("enable", "10.0.0.2") == 0
     await wait_tables(cluster, {A: 1, B: 1})
 
