@@ -18,7 +18,7 @@ from keepalive_py.system.late_imports import load
 if TYPE_CHECKING:
     from aiohttp import ClientResponse, ClientSession
 
-__all__ = ["EtcdError", "EtcdFull", "Gateway", "Json"]
+__all__ = ["EtcdError", "EtcdFull", "Gateway", "Json", "explain"]
 
 REQUEST_TIMEOUT: Final = 2.0  # seconds for one member; without a leader it would answer after 7 s
 UNAUTHORIZED: Final = 401
@@ -26,6 +26,24 @@ OLD_TOKEN: Final = "revision of auth store is old"  # of a JWT, after any change
 NO_SPACE: Final = "database space exceeded"
 # The member ends a watch when it has no leader, instead of keeping it silent.
 STREAM_HEADERS: Final = {"Grpc-Metadata-hasleader": "true"}
+# By a part of the error of a member that answers: what is wrong, and the remedy.
+REFUSALS: Final = {
+    "404 page not found": (
+        "etcd has no JSON gateway",
+        "add `enable-grpc-gateway: true` to etcd's file, which etcd 3.4 needs with --config-file",
+    ),
+    "authentication is not enabled": (
+        "etcd has no authentication, but this node has a `user`",
+        "run `etcdctl auth enable`, or remove `user` from the block `cluster`",
+    ),
+    "authentication failed": ("etcd refuses the password", "correct `user` or `password_file`"),
+    "user name is empty": ("etcd wants a user", "add `user` and `password_file` to the block `cluster`"),
+    "permission denied": ("etcd denies this user the keys", "grant its role the prefix of the cluster"),
+}
+UNREACHABLE: Final = (
+    "etcd is not reachable",
+    "run `etcdctl endpoint health --cluster`, and check the way from this node",
+)
 
 Json = dict[str, Any]
 
@@ -189,6 +207,11 @@ def refusal(endpoint: str, status: int, reply: Json) -> EtcdError:
         return EtcdFull(f"{endpoint}: {reason}")
     is_token_refused = status == UNAUTHORIZED or OLD_TOKEN in reason
     return (_TokenRefused if is_token_refused else EtcdError)(f"{endpoint}: {reason}")
+
+
+def explain(error: str) -> tuple[str, str]:
+    """Return what the text of an EtcdError means, and the remedy."""
+    return next((advice for text, advice in REFUSALS.items() if text in error), UNREACHABLE)
 
 
 async def _lines(response: ClientResponse) -> AsyncIterator[bytes]:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py.cluster.decisions.lapses import Limit
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
-from keepalive_py.cluster.gateway import Gateway
+from keepalive_py.cluster.gateway import Gateway, explain
 from keepalive_py.cluster.ledger import Ledger
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
@@ -171,8 +171,8 @@ class Membership:
     def problems(self) -> Iterator[Problem]:
         where = f"cluster {self.block.name}"
         if error := self._follower.error:
-            what = "etcd is not reachable: this node keeps the last known state"
-            remedy = "run `etcdctl endpoint health --cluster`, and check the way from this node"
+            cause, remedy = explain(error)
+            what = f"{cause}: this node keeps the last known state"
             yield Problem("etcd_unreachable", what, where, error, remedy)
         elif self._presence.is_full:
             what = "etcd is full: it takes no override, version or registration"
