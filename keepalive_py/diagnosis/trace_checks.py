@@ -177,8 +177,10 @@ class TraceChecks:
             return finding
         if trace.places[-1:] == ["last_prerouting"]:
             return self._unrouted(trace)
-        self._is_located = False
-        what = f"{self._name(trace)} are not passed on"
+        self._is_located = trace in self._connection.answers  # no probe can tell more about it
+        if self._is_located and (finding := self._misdirected(self._request, Change.NOTRACK)):
+            return finding
+        what = f"{self._name(trace)} are not translated and passed on"
         remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
         return self._failed(Step.FORWARDING, "not_balanced", what, self._story(trace), remedy)
 

@@ -93,7 +93,10 @@ def notrack_rule(random: Random, version: int, protocol: str) -> Change:
     head += str(random.choice((-400, -300, -201, -150)))
     match = random.choice(random.choice(_matches(version, protocol)))
     return _in_table(
-        random, random.choice(("inet", "ip" if version == 4 else "ip6")), head, f"{match} notrack"
+        random,
+        random.choice(("inet", "ip" if version == 4 else "ip6")),
+        head,
+        f"{match} {random.choice(('notrack', 'notrack', 'ct zone set 5'))}",
     )
 
 

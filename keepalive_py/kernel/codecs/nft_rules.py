@@ -21,7 +21,7 @@ FAMILY_NAMES: Final = {1: "inet", 2: "ip", 3: "arp", 5: "netdev", 7: "bridge", 1
 class Change(enum.Enum):
     """What a rule does to a packet that it lets pass."""
 
-    NOTRACK = "takes it from conntrack"
+    NOTRACK = "takes it from conntrack or its zone"
     DNAT = "translates its destination"
     SNAT = "translates its source"
     REWRITE = "rewrites it"
