@@ -8,12 +8,29 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Mapping
+import sys
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from keepalive_py.testing import Daemon, Pair, Server, VirtualClock
+
+
+class PlainImports:
+    """Imports this package from its bytecode. pytest rewrites the assertions of every module in a
+    distribution that has a plugin, which takes two seconds in each run where it cannot write its cache."""
+
+    @staticmethod
+    def find_spec(
+        name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path, target) if name.startswith("keepalive_py.") else None
+
+
+sys.meta_path.insert(0, PlainImports)
 
 with contextlib.suppress(ImportError):
     import pytest_asyncio

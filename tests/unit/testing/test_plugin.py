@@ -61,3 +61,15 @@ def test_it_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
     )
     done = run(tmp_path)
     assert done.returncode == 0, done.stdout
+
+
+def test_pytest_does_not_compile_the_package_again(tmp_path):
+    (tmp_path / "conftest.py").write_text(
+        "import pytest\npytest.register_assert_rewrite('keepalive_py.net')\n"
+    )
+    (tmp_path / "test_it.py").write_text(
+        "from keepalive_py import net\n"
+        "def test_it():\n    assert type(net.__loader__).__name__ == 'SourceFileLoader'\n"
+    )
+    done = run(tmp_path)
+    assert done.returncode == 0, done.stdout
