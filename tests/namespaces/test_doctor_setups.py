@@ -1,7 +1,7 @@
 """The verdicts of the doctor, of the status and of VRRP against real clients, with the nftables dataplane."""
 
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
 from ipaddress import ip_address
 
 import pytest
@@ -102,3 +102,23 @@ def test_keepalived_takes_over_from_a_node_that_cannot_forward(tmp_path):
         pair.wait_master(pair.partner)
         pair.node.sysctl("net.ipv4.ip_forward", 1)
         pair.wait_master(pair.node)
+
+
+@pytest.mark.parametrize("kind", ["bridge", "macvlan"])
+def test_packets_are_followed_through_stacked_interfaces(tmp_path, kind):
+    with closing(Pair(tmp_path, Setup())) as pair:
+        if kind == "bridge":
+            with suppress(FileNotFoundError):  # with it, a bridge does not send NAT back through its port
+                pair.node.sysctl("net.bridge.bridge-nf-call-iptables", 0)
+            pair.node.ip("link add top up type bridge", "link set eth0 master top")
+        else:
+            pair.node.ip("link add top up link eth0 type macvlan")
+        addresses = (f"address add {each} dev top" for each in ("10.2.0.1/24", V))
+        pair.node.ip("address flush dev eth0", *addresses, "route add default via 10.2.0.254")
+        pair.start(service("NAT"))
+        with visiting(pair.ask):
+            assert set(outcomes(pair.doctor("--wait", "30")).values()) == {"ok"}
+        pair.node.output(["sh", "-ec", rule("filter", "postrouting", 0, "tcp sport 80 drop")])
+        with visiting(pair.ask):
+            cause = pair.doctor("--wait", "30")["cause"]
+        assert (cause["kind"], "came in on top" in cause["evidence"]) == ("firewall_drops", True), cause

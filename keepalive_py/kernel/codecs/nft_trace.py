@@ -41,6 +41,7 @@ HOOKS: Final = {
 }  # fmt: skip
 NEW_PER_SECOND: Final = 8  # connections of one service
 MAX_CONNECTIONS: Final = 64  # of one family
+MAX_IN_FLIGHT: Final = 64  # traced packets whose events can be mixed, by several processors
 FIRST_PACKETS: Final = 16  # of each direction of a connection; then one a second
 
 
@@ -232,6 +233,9 @@ class Traces:
         if is_own and event.header and event.chain.startswith(("requests", "answers")):
             trace = Trace(event.header, now)
             self.all += [trace] if may_begin else []
+        elif is_own and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
+            # The number changes with the interface, from a port to its bridge, bond or VLAN.
+            trace = next((each for each in self._recent() if each.last == event.header), None)
         elif is_own and event.header and event.chain == "first_output":
             trace = trace if trace and trace.places[-1:] == ["first_input"] else self._copied()
         if trace is None:
@@ -246,7 +250,9 @@ class Traces:
             if place == "last_prerouting":
                 trace.routed, trace.mark = trace.last, event.mark
 
+    def _recent(self) -> Iterator[Trace]:
+        return reversed(self.all[-MAX_IN_FLIGHT:])
+
     def _copied(self) -> Trace | None:
         """Find the packet that IPVS has moved into a larger buffer, for the header of a tunnel."""
-        recent = reversed(self.all[-8:])
-        return next((trace for trace in recent if trace.places[-1:] == ["first_input"]), None)
+        return next((trace for trace in self._recent() if trace.places[-1:] == ["first_input"]), None)
