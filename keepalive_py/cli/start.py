@@ -6,7 +6,7 @@ import asyncio
 import gc
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from keepalive_py import dataclasses
@@ -16,6 +16,7 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
+from keepalive_py.daemon.process_keeper import ProcessKeeper
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
@@ -152,7 +153,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
         write_pid(held, os.getpid())
         if starter is not None:
             starter.detach()
-        return run_daemon(options, ready, files)
+        return run_daemon(options, ready, files, lambda: hold_pid_file(held, files.checkers_pid))
     except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
@@ -166,6 +167,17 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
     finally:
         for pid_file in held:
             pid_file.remove()
+
+
+def hold_pid_file(held: list[PidFile], path: str) -> None:
+    """Add a pid file while the daemon runs."""
+    if all(each.path != path for each in held):
+        try:
+            held.append(PidFile(path))
+        except (AlreadyRunning, OSError) as error:
+            log.warning(f"Cannot write {path}: {error}; running without it")
+        else:
+            write_pid(held[-1:], os.getpid())
 
 
 def write_pid(files: Sequence[PidFile], pid: int) -> None:
@@ -215,7 +227,9 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
     return files
 
 
-def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
+def run_daemon(
+    options: Options, ready: LoadedConfig, files: Paths, hold_checkers_pid: Callable[[], None]
+) -> int:
     reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
     process.allow_core_files(options, log.warning)
     process.raise_descriptor_limit(log.warning)
@@ -227,7 +241,9 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
         forked.dismiss()
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(run_until_stopped(options, ready, files))
+            status = runner.run(
+                run_until_stopped(options, ready, files, ProcessKeeper(own, hold_checkers_pid))
+            )
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             own.apply(GlobalDefs())  # the new program takes what it inherits for the host's settings
@@ -239,7 +255,9 @@ def run_daemon(options: Options, ready: LoadedConfig, files: Paths) -> int:
     return status
 
 
-async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths) -> int:
+async def run_until_stopped(
+    options: Options, ready: LoadedConfig, files: Paths, keeper: ProcessKeeper
+) -> int:
     if options.role == "realserver":
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
@@ -249,4 +267,4 @@ async def run_until_stopped(options: Options, ready: LoadedConfig, files: Paths)
 
     gc.collect()
     gc.freeze()
-    return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over()).run()
+    return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over(), keeper=keeper).run()

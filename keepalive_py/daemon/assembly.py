@@ -166,6 +166,7 @@ class Assembly:
 
         # `prepare`, `configure` and `close` go through the list from the top, `release` from the bottom.
         components: list[Component] = [
+            basic.keeper,  # first: new files get the new umask
             node,
             self._claim,
             self._settings,

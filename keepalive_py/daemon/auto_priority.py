@@ -29,6 +29,7 @@ class AutoPriority(Component):
     def __init__(self, set_priority: Callable[[int], None] = go_realtime) -> None:
         self.priority = 0
         self._set_priority = set_priority
+        self._configured = 0  # checker_rt_priority
         self._max_priority = 0
         self._max_delay = 0.0
         self._task: asyncio.Task[None] | None = None
@@ -37,7 +38,8 @@ class AutoPriority(Component):
         settings = config.global_defs
         self._max_priority = settings.max_auto_priority
         self._max_delay = settings.min_auto_priority_delay / 1e6
-        self.priority = max(self.priority, settings.checker_rt_priority or 0)
+        if (configured := settings.checker_rt_priority or 0) != self._configured:  # the process has it now
+            self.priority = self._configured = configured
         if self.priority < self._max_priority and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(self._run(), name="auto priority")
 

@@ -10,6 +10,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
+from keepalive_py.daemon.process_keeper import ProcessKeeper
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.stored_data import StoredData
@@ -122,6 +123,7 @@ class BasicParts:
     state: StateDirectory
     event_log: EventLog
     engine: Engine
+    keeper: ProcessKeeper
     node: Node
     vrrp: VrrpComponent
     reload_time: ReloadTimeFile

@@ -30,6 +30,7 @@ from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.needs import is_vrrp_only, starts_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
+from keepalive_py.daemon.process_keeper import ProcessKeeper
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig
@@ -84,8 +85,10 @@ class DaemonRuntime:
         paths: Paths,
         systemd: ServiceNotifier,
         host: BasicHost | None = None,
+        keeper: ProcessKeeper | None = None,
     ) -> None:
         self.host = host or BasicHost()
+        self.keeper = keeper or ProcessKeeper()
         self.options = options
         self.running = RunningConfig(loaded)
         self.paths = paths
@@ -107,7 +110,8 @@ class DaemonRuntime:
         self.handle_signals()
         try:
             await self.build()
-            await self.run_boundary_script("startup")
+            if upgrade.NEEDS_STARTUP_SCRIPT:
+                await self.run_boundary_script("startup")
             with gc_frozen_after():
                 await self.start()
         except (KeepaliveError, OSError) as error:
@@ -143,7 +147,7 @@ class DaemonRuntime:
         if not self.starts_vrrp_only():
             self.assembly = await self.assemble()
         self.dump_files = DumpFiles(
-            self.running, basic.vrrp, self.balancer_dumps, self.paths, self.started_at
+            self.running, basic.vrrp, self.balancer_dumps, self.options, self.started_at
         )
 
     def create_basic_parts(self) -> BasicParts:
@@ -160,6 +164,7 @@ class DaemonRuntime:
             lambda: self.upgrades.is_accepted,
             self.options.log_detail > 0,
             host,
+            self.keeper.process,
         )
         vrrp = VrrpComponent(self.event_log, notifier, engine.launcher, vrrp_options, node)
         node.holders.append(vrrp)
@@ -169,6 +174,7 @@ class DaemonRuntime:
             state=self.state,
             event_log=self.event_log,
             engine=engine,
+            keeper=self.keeper,
             node=node,
             vrrp=vrrp,
             reload_time=ReloadTimeFile(self.reload_requested.set),
@@ -318,8 +324,9 @@ class DaemonRuntime:
             else:
                 await self.components.release(keep_table=keep_table)
                 await self.components.close(keep_table=keep_table)
-        with log.guard("the shutdown script"):
-            await self.run_boundary_script("shutdown")
+        if not self.upgrades.is_accepted:
+            with log.guard("the shutdown script"):
+                await self.run_boundary_script("shutdown")
         if self.dump_files is not None:
             await self.dump_files.wait_written()
         await self.engine.close()

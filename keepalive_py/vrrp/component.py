@@ -19,6 +19,7 @@ from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem
 from keepalive_py.system import identity, late_imports, log, succession
+from keepalive_py.system.process import OwnProcess
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.dumps import State
@@ -59,6 +60,7 @@ class VrrpOptions:
     is_upgrading: Callable[[], bool] = lambda: False
     log_detail: bool = False
     host: VrrpHost = VrrpHost()
+    main_process: OwnProcess | None = None
 
 
 class VrrpComponent(Component):
@@ -115,11 +117,7 @@ class VrrpComponent(Component):
 
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""
-        name = identity.KEEPALIVED if identity.command_line() else "keepalive-vrrp"
-        before, self._settings = (
-            self._settings,
-            replace(build_settings(config, name), logs_details=self._options.log_detail),
-        )
+        before, self._settings = self._settings, self._settings_of(config)
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
         if self._settings.is_used and self._worker is None:
@@ -133,16 +131,20 @@ class VrrpComponent(Component):
             self._worker.send_heartbeats()
             self._request_status()
             if config.global_defs.fifo_write_vrrp_states_on_reload:
-                self._notifications.repeat_states(
-                    {
-                        name: status
-                        for name, status in self._instances.items()
-                        if name in config.vrrp_instances
-                    }
-                )
+                self._notifications.repeat_states(self._instances)
         if not self._settings.is_used:
             Supervisor.dismiss_predecessor()
             await self._stop_worker(keep=False)
+
+    def _settings_of(self, config: Config) -> VrrpSettings:
+        """What the process inherits must not depend on whether a start or a reload has created it."""
+        settings = build_settings(
+            config, identity.KEEPALIVED if identity.command_line() else "keepalive-vrrp"
+        )
+        process = settings.process
+        if (main := self._options.main_process) is not None:
+            process = replace(process, cpus=process.cpus or main.inherited_cpus, umask=main.umask)
+        return replace(settings, process=process, logs_details=self._options.log_detail)
 
     def adjust(self, name: str, **changes: Any) -> None:
         """Change fields of the RouterSettings of an instance until the next reload."""

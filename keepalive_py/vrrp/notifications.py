@@ -122,7 +122,7 @@ class Notifications:
     def repeat_states(self, instances: Mapping[str, Mapping[str, Any]]) -> None:
         """Write the states to the FIFO after a reload. As in keepalived, masters are left out."""
         for name, status in instances.items():
-            if status["state"] in ("BACKUP", "FAULT"):
+            if status["state"] in ("BACKUP", "FAULT") and name in self.config.vrrp_instances:
                 self._write("INSTANCE", name, status["state"], status.get("effective_priority", 0))
 
     def on_state(self, change: messages.StateChanged) -> None:

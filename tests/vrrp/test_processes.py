@@ -149,15 +149,15 @@ def test_upgrades_and_reloads_change_no_state(pair):
 
 
 def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
-    held = 'global_defs {\n startup_script "/bin/sh DIRECTORY/check"\n startup_script_timeout 60\n}\n'
-    start(pair, FAST, held)
-    flag = pair.b.directory / "starting"
-    (pair.b.directory / "check").write_text(f"touch {flag}; while [ -e {flag} ]; do sleep 0.1; done")
-    pair.b.daemon.send(upgrade.SIGNAL)
-    wait(flag.exists)
-    pair.a.daemon.stop()
-    wait(lambda: has_address(pair.b))
-    flag.unlink()
+    start(pair, FAST)
+    daemon = pair.b.daemon
+    daemon._call_and_wait(lambda: daemon.send(upgrade.SIGNAL), "Restarting into the new version")
+    daemon.send(signal.SIGSTOP)  # while the new program loads its code
+    try:
+        pair.a.daemon.stop()
+        wait(lambda: has_address(pair.b))
+    finally:
+        daemon.send(signal.SIGCONT)
     wait(lambda: pair.b.call_lines() == ["INSTANCE V BACKUP 100", "INSTANCE V MASTER 100"])
 
     pair.b.configure(SERVICE)

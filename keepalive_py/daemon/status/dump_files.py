@@ -12,7 +12,8 @@ import os
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from keepalive_py.daemon.paths import Paths
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
 from keepalive_py.errors import KeepaliveError
@@ -38,15 +39,19 @@ class DumpFiles:
         running: RunningConfig,
         vrrp: VrrpComponent,
         balancer: Callable[[], Awaitable[BalancerDumps]],
-        paths: Paths,
+        options: Options,
         started_at: float = 0.0,
     ) -> None:
         self._running = running
         self._vrrp = vrrp
         self._balancer = balancer
         self._started_at = started_at
-        self.paths = paths
+        self._options = options
         self._tasks: set[asyncio.Future[None]] = set()
+
+    @property
+    def paths(self) -> Paths:
+        return paths(self._options, self._running.config.global_defs)
 
     def start(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
         """Start one of the following methods."""

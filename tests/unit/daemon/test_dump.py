@@ -9,7 +9,6 @@ from pathlib import Path
 from daemon_rig import Rig, Start, virtual_server
 
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.status.dump_files import DumpFiles
 from keepalive_py.daemon.status.snapshot import SnapshotContext
 
@@ -55,8 +54,8 @@ def context_of(rig: Rig) -> SnapshotContext:
     return SnapshotContext(rig.balancer, rig.components)
 
 
-def dump_files(rig, names):
-    return DumpFiles(rig.balancer.running, rig.runtime.basic.vrrp, rig.runtime.balancer_dumps, names)
+def dump_files(rig, options):
+    return DumpFiles(rig.balancer.running, rig.runtime.basic.vrrp, rig.runtime.balancer_dumps, options)
 
 
 def check_data(rig: Rig) -> str:
@@ -135,8 +134,8 @@ def text_of(path: str) -> str:
 async def test_the_files(start: Start, tmp_path: Path) -> None:
     rig = await start(virtual_server(A, B))
     await rig.fails(A)
-    names = paths(Options(dump_dir=str(tmp_path)), rig.balancer.running.config.global_defs)
-    files = dump_files(rig, names)
+    files = dump_files(rig, Options(dump_dir=str(tmp_path)))
+    names = files.paths
     await files.data()
     await files.statistics()
     await files.as_json()
@@ -152,7 +151,6 @@ async def test_the_files(start: Start, tmp_path: Path) -> None:
 
 async def test_a_dump_that_cannot_be_written_is_said(start: Start) -> None:
     rig = await start(virtual_server(A))
-    names = paths(Options(dump_dir="/nonexistent"), rig.balancer.running.config.global_defs)
-    await dump_files(rig, names).data()
+    await dump_files(rig, Options(dump_dir="/nonexistent")).data()
     said = [line for line in rig.lines if "Can't open dump file /nonexistent/keepalived_check.data" in line]
     assert len(said) == 1

@@ -1,0 +1,31 @@
+"""Keeps the daemon's own process as a start with the running configuration would have set it up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ClassVar
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.system.process import OwnProcess
+
+__all__ = ["ProcessKeeper"]
+
+
+class ProcessKeeper(Component):
+    """`process` is None for a daemon inside another program. `hold_checkers_pid` writes the pid file of the
+    checks, which keepalived has from the first virtual server on."""
+
+    name: ClassVar[str] = "process"
+
+    def __init__(
+        self, process: OwnProcess | None = None, hold_checkers_pid: Callable[[], None] = lambda: None
+    ) -> None:
+        self.process = process
+        self._hold_checkers_pid = hold_checkers_pid
+
+    async def prepare(self, config: Config) -> None:
+        if self.process is not None:
+            self.process.apply(config.global_defs)
+        if config.virtual_servers:
+            self._hold_checkers_pid()
