@@ -1,0 +1,27 @@
+"""Runs `python -m lab.reloads` for pytest, whose threads and plugins the hosts must not inherit."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from lab import needs
+
+TESTS = Path(__file__).resolve().parents[2]
+
+
+def require_laws(words: str) -> None:
+    if os.geteuid() != 0:
+        pytest.skip("lacking: root")
+    needs.load("ip_vs")
+    done = subprocess.run(
+        [sys.executable, "-m", "lab.reloads", *words.split()],
+        env={**os.environ, "PYTHONPATH": str(TESTS)}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        text=True, timeout=1800, check=False,
+    )  # fmt: skip
+    print(done.stdout)
+    assert done.returncode == 0, "a reload differs from a fresh start: see the output"

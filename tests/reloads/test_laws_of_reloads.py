@@ -1,0 +1,24 @@
+"""A reload ends where a fresh start would, and interrupts nothing that both configurations have.
+
+The daemons use the nftables dataplane; tests/kernel/test_reloads.py has the keywords that need IPVS.
+"""
+
+import pytest
+from lab.reloads.command import require_laws
+
+
+def test_keywords_are_added_changed_and_removed():
+    require_laws("keywords")
+
+
+def test_keywords_that_need_a_restart_are_refused():
+    require_laws("restarts")
+
+
+def test_random_pairs():
+    require_laws("pairs 12 --members 4")
+
+
+@pytest.mark.parametrize("way", ["rollback", "rollout", "upgrade"])
+def test_the_other_ways_to_a_configuration(way):
+    require_laws(f"pairs 2 --members 2 --way {way}")
