@@ -289,7 +289,7 @@ class Daemon(Faults, Expectations):
         await self._run(self.runtime.begin())
         self._is_running = True
         if self.environment.clock is not None:
-            self.environment.clock.busy.append(self._pending_probes)
+            self.environment.clock.busy.append(self._pending_work)
 
     async def reload(self, config: str | os.PathLike[str] | None = None) -> bool:
         """Reload the file, another file (a path) or a text. Returns False if the configuration was rejected
@@ -378,11 +378,12 @@ class Daemon(Faults, Expectations):
     def _set_stopped(self) -> None:
         self._is_running = False
         clock = self.environment.clock
-        if clock is not None and self._pending_probes in clock.busy:
-            clock.busy.remove(self._pending_probes)
+        if clock is not None and self._pending_work in clock.busy:
+            clock.busy.remove(self._pending_work)
 
-    def _pending_probes(self) -> Iterable[Hashable]:
-        """Yield the probes for which the kernel or another process has still to do something."""
+    def _pending_work(self) -> Iterable[Hashable]:
+        """Yield the probes and deliveries for which the kernel, a thread or a process has still to act."""
+        yield from self.host.deliveries
         for target, source in self.balancer.engine.running_endpoints():
             address = ("", 0) if target is None else (str(target.address), target.port)
             if not any(server.withholds_reply(source, address) for server in RUNNING_SERVERS):

@@ -6,8 +6,9 @@ import asyncio
 import math
 import os
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 from aiohttp import ClientSession
 
@@ -22,7 +23,7 @@ from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded
+from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, selected
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
@@ -54,6 +55,8 @@ from keepalive_py.testing.vrrp_process import SimulatedVrrpProcess
 from keepalive_py.vrrp import messages
 
 __all__ = ["InProcessEnvironment", "SimulatedHost", "loaded"]
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -91,6 +94,7 @@ def loaded(
 ) -> LoadedConfig:
     """Load the configuration without script security: check scripts run as the user of the test."""
     config, capture = read_recorded(options, capture, known or KnownBlocks())
+    config = selected(config, options)
     return LoadedConfig(
         config.config,
         config.diagnostics,
@@ -106,6 +110,7 @@ class SimulatedHost(Host):
 
     def __init__(self, environment: InProcessEnvironment) -> None:
         self.environment = environment
+        self.deliveries: set[object] = set()  # of mails and webhooks, for which virtual time waits
         self.bfd: SimulatedBfd | None = None
         self.modules: SimulatedModules | None = None
         self.vrrp_process: SimulatedVrrpProcess | None = None
@@ -220,13 +225,20 @@ class SimulatedHost(Host):
         )
         server = server_address(settings)
         if server is not None and self.environment.sandbox.may_reach(*server):
-            return await super().send_mail(settings, message, recipients)
+            return await self._deliver(super().send_mail(settings, message, recipients))
         return {}
 
     async def post_webhook(self, session: ClientSession, url: str, body: bytes) -> None:
         self.environment.records.add_webhook(url, body)
         if may_reach_url(self.environment.sandbox, url):
-            await super().post_webhook(session, url, body)
+            await self._deliver(super().post_webhook(session, url, body))
+
+    async def _deliver(self, delivery: Awaitable[T]) -> T:
+        self.deliveries.add(delivery)
+        try:
+            return await delivery
+        finally:
+            self.deliveries.discard(delivery)
 
     def open_gateway(self, block: Cluster) -> ConfinedGateway:
         return ConfinedGateway(block, self.environment.sandbox)

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
+from keepalive_py.kernel.raw_tcp import SO_ATTACH_FILTER
 from keepalive_py.net import Address
 from keepalive_py.testing.machine import Machine
 
@@ -100,7 +101,7 @@ class RawSocket(socket.socket):
             self._hops = value
         elif (level, option) == (socket.SOL_SOCKET, socket.SO_BINDTODEVICE):
             self.interface = value.rstrip(b"\0").decode()
-        elif level == socket.SOL_SOCKET:  # the only other one is the filter that drops everything
+        elif (level, option) == (socket.SOL_SOCKET, SO_ATTACH_FILTER):  # that of a sender drops everything
             self._is_filtered = True
 
     def bind(self, address: Any) -> None:

@@ -161,7 +161,7 @@ def mapped(loaded: Loaded, source: Source) -> Loaded:
     return dataclasses.replace(loaded, diagnostics=diagnostics, files=files, watched=watched)
 
 
-def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
+def selected(loaded: Loaded, options: Options) -> Loaded:
     """Without what the command line leaves out."""
     if options.role == "realserver":  # keepalived never reads its file
         diagnostics = tuple(each for each in loaded.diagnostics if each.code != "own-keyword")
@@ -174,6 +174,11 @@ def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
     if loaded.config is not None and not options.speak_bfd:
         silent = dataclasses.replace(loaded.config, bfd_instances={})
         loaded = dataclasses.replace(loaded, config=silent)
+    return loaded
+
+
+def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
+    loaded = selected(loaded, options)
     if loaded.config is not None and loaded.config.bfd_instances:
         from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords  # imports hashlib
 

@@ -13,6 +13,9 @@ import socket
 import ssl
 import subprocess
 import tempfile
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -302,6 +305,26 @@ async def test_mail_and_webhook_reach_listeners_of_the_test(scripted_server):
         assert (await asyncio.wait_for(bodies.get(), 60))["events"] == list(lb.webhooks[0].events)
     await runner.cleanup()
     assert any(lb.mails[0].subject.encode() in request for request in smtp.requests)
+
+
+async def test_virtual_time_waits_for_a_receiver_in_a_thread(mock_daemon, monkeypatch):
+    monkeypatch.setattr("keepalive_py.testing.clock.IDLE_TIMEOUT", 60)
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            time.sleep(0.2)
+            self.send_response(204)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server:
+        threading.Thread(target=server.handle_request).start()
+        hook = f"webhook own {{\n url http://127.0.0.1:{server.server_port}/\n event server_down\n}}\n"
+        lb = await mock_daemon(hook + SERVICE)
+        lb.fail("10.0.0.1:80")
+        await lb.advance(600)
+    status = lb.runtime.backend.webhooks()["own"]
+    assert (len(lb.webhooks), status["sent"], status["failures"]) == (1, 1, 0)
 
 
 @pytest.mark.parametrize("is_named", [False, True])

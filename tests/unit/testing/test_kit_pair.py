@@ -246,6 +246,13 @@ async def test_real_checks_of_a_pair_share_their_backends(started):
         await node.expect_event("server_down", reason="refused")
 
 
+@pytest.mark.parametrize("runs_vrrp", [True, False])
+async def test_a_single_daemon_becomes_master_unless_its_options_leave_vrrp_out(mock_daemon, runs_vrrp):
+    lb = await mock_daemon(config(before=SERVICE), options=Options(run_vrrp=runs_vrrp))
+    await lb.advance(4)
+    assert await lb.states() == ({"V": "MASTER"} if runs_vrrp else {})
+
+
 async def test_a_module_that_the_announcer_requires(mock_daemon):
     announcer = "bgp_announcer {\n prefix 192.0.2.0/24\n require_module no-such\n}\n"
     lb = await mock_daemon(announcer + SERVICE.replace("ha_suspend", ""))
