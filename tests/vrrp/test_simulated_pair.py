@@ -48,6 +48,7 @@ def split(pair, steps):
 
 def drain(pair, steps):
     start_both(pair, steps)
+    pair.a.daemon.status()  # a node that only runs VRRP loads its API at the first request
     pair.act("a", "drain")
     pair.wait("FAULT", "MASTER")
     steps("a drained")
@@ -271,7 +272,7 @@ def real_runs(request, tmp_path_factory):
         runs = {name: start(name) for name in names}
         for run in runs.values():  # a simulation would keep the threads that note the times waiting
             run.exception()
-        yield lambda name: (runs.pop(name, None) or start(name)).result()
+        yield lambda name: stalls.results(runs.pop(name, None) or start(name))[0]
 
 
 @pytest.mark.parametrize("name", NAMES)
