@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import struct
+from typing import NamedTuple
 
 from keepalive_py.errors import WireError
-from keepalive_py.wire.dns import HEADER, MAX_LABEL_LENGTH, QR, RD, TAIL, TC, Header, Query, RecordType
+from keepalive_py.wire.dns import HEADER, MAX_LABEL_LENGTH, QR, RD, TAIL, Query, RecordType
+
+TC = 0x0200
+
+
+class Header(NamedTuple):
+    identifier: int
+    is_response: bool
+    rcode: int
+    truncated: bool = False
 
 
 def decode_query(message: bytes) -> Query:

@@ -118,10 +118,12 @@ groups:
       - alert: ChecksLate
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(keepalive_probe_lag_seconds_bucket[5m]))) > 1
+          or max by (instance) (keepalive_problem{kind="checks_late"})
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "health checks start more than a second late on {{ $labels.instance }}"
+          description: "Failures of servers are noticed late. keepalive-ctl status has the numbers and the remedy."
 
       - alert: ChecksFailLocally
         expr: rate(keepalive_probes_total{result="unknown"}[5m]) > 0

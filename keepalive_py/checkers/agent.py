@@ -112,7 +112,10 @@ def _read_line(config: AgentCheck) -> Generator[Operation, Any, str]:
         if not data:
             break
         reply, timeout = reply + data, REMAINING
-    return LINE_END.split(reply, maxsplit=1)[0][:MAX_LINE_LENGTH].decode("ascii", "replace")
+    line = LINE_END.split(reply, maxsplit=1)[0]
+    if len(line) >= MAX_LINE_LENGTH:
+        raise ProbeFailed(Reason.BAD_ANSWER, f"the reply is longer than {MAX_LINE_LENGTH - 1} bytes")
+    return line.decode("ascii", "replace")
 
 
 def evaluate(line: str, weight: int) -> Verdict | None:

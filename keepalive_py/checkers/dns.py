@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 from keepalive_py.checkers.operations import (
     Checker,
@@ -34,7 +34,7 @@ from keepalive_py.health.messages.check_messages import (
     server_name,
 )
 from keepalive_py.health.verdict import PASSED, Failed, Reason
-from keepalive_py.wire.dns import Header, Query, RecordType, encode_query, parse_header
+from keepalive_py.wire.dns import Query, RecordType, encode_query, response_code
 
 MAX_REPLY_BYTES: Final = 4096
 TYPES: Final = {kind.name: kind for kind in RecordType}
@@ -88,28 +88,35 @@ class DnsCheck(NetworkCheckConfig):
         return (*NetworkCheckConfig.identity(self), self.type, self.name)
 
 
-def dns_check(config: DnsCheck) -> Probe:
-    query = Query(int.from_bytes(os.urandom(2), "big"), config.name, config.type)
+class Prepared(NamedTuple):
+    """What is the same in each run. `query` lacks its first two bytes, the identifier."""
+
+    open: OpenDatagram
+    query: bytes
+    first_read: Receive
+
+
+def prepare(config: DnsCheck) -> Prepared:
+    query = encode_query(Query(0, config.name, config.type))[2:]
+    first_read = Receive(MAX_REPLY_BYTES, config.connect_timeout)
+    return Prepared(OpenDatagram(config.target, source_of(config)), query, first_read)
+
+
+def dns_check(config: DnsCheck, prepared: Prepared) -> Probe:
+    identifier = os.urandom(2)
     try:
-        yield OpenDatagram(config.target, source_of(config))
+        yield prepared.open
     except ProbeFailed as failed:
         server = f"[{config.target.address}]:{config.target.port}"
         return Failed(failed.reason, f"network unreachable for {server}")
     try:
-        yield Send(encode_query(query), config.connect_timeout)
-        header = parse_header((yield Receive(MAX_REPLY_BYTES, config.connect_timeout)))
-        while not _answers(header, query):
-            header = parse_header((yield Receive(MAX_REPLY_BYTES)))
+        yield Send(identifier + prepared.query, config.connect_timeout)
+        code = response_code((yield prepared.first_read), identifier)
+        while code is None:
+            code = response_code((yield Receive(MAX_REPLY_BYTES)), identifier)
     except ProbeFailed as failed:
         return Failed(failed.reason, _read_error(failed))
-    assert header is not None
-    if header.rcode:
-        return Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {header.rcode})")
-    return PASSED
-
-
-def _answers(header: Header | None, query: Query) -> bool:
-    return header is not None and header.is_response and header.identifier == query.identifier
+    return Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {code})") if code else PASSED
 
 
 def _read_error(failed: ProbeFailed) -> str:
@@ -119,4 +126,4 @@ def _read_error(failed: ProbeFailed) -> str:
     return f"failed to read socket; errno {ERRNO_BY_TEXT.get(failed.detail, 0)} ({failed.detail})"
 
 
-CHECKER: Final = Checker("DNS_CHECK", DnsCheck, dns_check, sharing_key=DnsCheck.identity)
+CHECKER: Final = Checker("DNS_CHECK", DnsCheck, dns_check, sharing_key=DnsCheck.identity, memory=prepare)

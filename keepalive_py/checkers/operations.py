@@ -168,6 +168,14 @@ class Calculate:
 
 
 @dataclass(frozen=True, slots=True)
+class Warn:
+    """Log a flaw of the server that does not fail the check, at most once a minute. Result: None."""
+
+    server: Endpoint
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Exit:
     """The end of a child process: either `status` or `signal` is set; `timed_out` if the engine ended it. A
     command that cannot be executed raises ProbeFailed(FAULT)."""
@@ -189,6 +197,7 @@ Operation = (
     | RequestWithTcpOption
     | Run
     | Calculate
+    | Warn
 )
 Probe = Generator[Operation, Any, Verdict]
 
@@ -203,6 +212,8 @@ class Checker:
     `memory(config)`: creates the state between runs, such as the position in the list of urls; the
     generator is then called as `probe(config, memory)`. The subscribers of a shared probe share it.
     `at_most(config)`: maximum duration of a run in seconds, whatever the timeouts of its operations.
+    `only_connects(config)`: the operation of a probe that does nothing else, from any source; otherwise None.
+    The engine may perform it without the generator.
     `child`: the probe is a child process. It has a limit separate from that of sockets, and the interval
     counts from its start instead of its end (keepalived.conf(5), MISC_CHECK).
     """
@@ -214,6 +225,7 @@ class Checker:
     memory: Callable[[Any], Any] | None = None
     at_most: Callable[[Any], float] | None = None
     child: bool = False
+    only_connects: Callable[[Any], Connect | None] | None = None
 
 
 def source_of(config: NetworkCheckConfig) -> Source:

@@ -35,8 +35,12 @@ class PingCheck(NetworkCheckConfig):
         return (self.KIND, self.target.address, self.bindto, self.bind_if, self.connect_timeout)
 
 
-def ping_check(config: PingCheck) -> Probe:
-    yield Ping(config.target.address, config.connect_timeout, source=_source(config))
+def operation(config: PingCheck) -> Ping:
+    return Ping(config.target.address, config.connect_timeout, source=_source(config))
+
+
+def ping_check(config: PingCheck, ping: Ping) -> Probe:
+    yield ping
     return PASSED
 
 
@@ -46,4 +50,6 @@ def _source(config: PingCheck) -> Source:
     return Source(config.bindto, interface=config.bind_if)
 
 
-CHECKER: Final = Checker("PING_CHECK", PingCheck, ping_check, sharing_key=PingCheck.sharing_key)
+CHECKER: Final = Checker(
+    "PING_CHECK", PingCheck, ping_check, sharing_key=PingCheck.sharing_key, memory=operation
+)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, ClassVar, Final
 
-from keepalive_py.checkers.operations import Checker, Operation, Probe, Receive, Send, connection
+from keepalive_py.checkers.operations import REMAINING, Checker, Operation, Probe, Receive, Send, connection
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Word
@@ -70,7 +70,7 @@ def read_reply(timeout: float) -> Generator[Operation, Any, bytes]:
         data = yield Receive(MAX_REPLY_BYTES, timeout)
         if not data:
             break
-        reply += data
+        reply, timeout = reply + data, REMAINING
     return reply.partition(b"\r\n")[0]
 
 

@@ -153,4 +153,9 @@ def _not_connected(reason: Reason, target: Endpoint) -> str:
     return f"{what} to server [{target.address}]:{target.port}"
 
 
-CHECKER: Final = Checker("SMTP_CHECK", SmtpCheck, smtp_check, sharing_key=SmtpCheck.identity)
+def at_most(config: SmtpCheck) -> float:
+    """Allow the timeout for the connection and for each of three replies."""
+    return 4 * config.connect_timeout
+
+
+CHECKER: Final = Checker("SMTP_CHECK", SmtpCheck, smtp_check, sharing_key=SmtpCheck.identity, at_most=at_most)

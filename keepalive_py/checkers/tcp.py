@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
-from keepalive_py.checkers.operations import Checker, Connect, Probe, SendSyn, connection, source_of
+from keepalive_py.checkers.operations import ANYWHERE, Checker, Connect, Probe, SendSyn, connection, source_of
 from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
@@ -56,4 +56,11 @@ def tcp_check(config: TcpCheck, connect: Connect | SendSyn) -> Probe:
     return PASSED
 
 
-CHECKER: Final = Checker("TCP_CHECK", TcpCheck, tcp_check, sharing_key=TcpCheck.sharing_key, memory=operation)
+def only_connects(config: TcpCheck) -> Connect | None:
+    is_plain = not config.half_open and not config.proxy_protocol and source_of(config) is ANYWHERE
+    return connection(config) if is_plain else None
+
+
+CHECKER: Final = Checker(
+    "TCP_CHECK", TcpCheck, tcp_check, TcpCheck.sharing_key, memory=operation, only_connects=only_connects
+)

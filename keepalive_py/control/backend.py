@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.response_cache import ResponseCache
 from keepalive_py.sources.registered import PoolTexts
 
@@ -59,8 +60,8 @@ class Backend(Protocol):
     async def delete_override(self, query: Mapping[str, Any], by: str) -> Json:
         """Remove the override of a server, an address or the node."""
 
-    async def metrics(self) -> list[bytes]:
-        """Return all metrics in Prometheus's text format, in chunks."""
+    async def metrics(self, *, servers: bool = True) -> CompressedBody:
+        """Return the metrics in Prometheus's text format, with or without those of single real servers."""
 
     def config_state(self) -> Configurations:
         """Return the interface to the running configuration and the saved ones."""

@@ -104,7 +104,7 @@ class EventLog:
         self.ring: deque[Entry] = deque(maxlen=size)
         self.number = 0  # of the latest entry
         self.counts: Counter[tuple[str, str]] = Counter()  # by kind and reason
-        self.changes: dict[tuple[str, str], deque[Entry]] = {}
+        self.changes: dict[tuple[str, str], tuple[Entry, ...]] = {}
         self.readers = 0  # streams that follow the log
         self._added = asyncio.Event()
 
@@ -122,7 +122,7 @@ class EventLog:
             entry = self._append(at, event)
             if isinstance(event, ServerEvent):
                 server = vs_name(event.vs), rs_name(event.vs, event.rs.endpoint)
-                self.changes.setdefault(server, deque(maxlen=MAX_CHANGES)).append(entry)
+                self.changes[server] = (*self.changes.get(server, ())[1 - MAX_CHANGES :], entry)
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
         """Add an event that is not one of health."""

@@ -13,11 +13,12 @@ Format: https://prometheus.io/docs/instrumenting/exposition_formats/, version 0.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, Final
 
 from keepalive_py.aliases.metrics import CHECK_LABELS, with_former_families
+from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.problem import Severity
 
 Json = Mapping[str, Any]
@@ -128,11 +129,17 @@ ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
 class Exposition:
-    """Collects rows by family, in the order of `FAMILIES`. A KeyError is a family without a description."""
+    """Collects rows by family, in the order of `FAMILIES`. A KeyError is a family without a description.
+
+    The format keeps the rows of a family together, so none can be sent before the last server was read. With
+    100,000 servers they have 135 MB; `compress` keeps them in a thirtieth of that until they are sent."""
 
     def __init__(self) -> None:
         self.rows: dict[str, list[str]] = {name: [] for name in FAMILIES}
-        self.seen_labels: set[str] = set()
+        self._seen: set[int] = set()
+        self._blocks: dict[str, dict[str, CompressedBody]] = {
+            name: {} for name in FAMILIES
+        }  # with former names
 
     def add(self, name: str, value: float, labels: str = "") -> None:
         braces = f"{{{labels}}}" if labels else ""
@@ -150,20 +157,25 @@ class Exposition:
 
     def is_new(self, labels: str) -> bool:
         """Check that these labels were not used yet, and remember them."""
-        if labels in self.seen_labels:
-            return False
-        self.seen_labels.add(labels)
-        return True
+        count = len(self._seen)
+        self._seen.add(hash(labels))  # the texts would take three times the memory
+        return len(self._seen) > count
 
-    def chunks(self) -> Iterator[bytes]:
-        """Return the text of each family and forget it, to save memory."""
+    def compress(self) -> None:
+        """Compress the rows that were added since the last call."""
         for name, rows in self.rows.items():
             if rows:
                 kind, doc = FAMILIES[name]
+                blocks = self._blocks[name]
                 for family, text, lines in with_former_families(full_name(name), doc, rows):
-                    head = f"# HELP {family} {text}\n# TYPE {family} {kind}\n"
-                    yield (head + "".join(lines)).encode("utf-8", "replace")
+                    head = "" if family in blocks else f"# HELP {family} {text}\n# TYPE {family} {kind}\n"
+                    chunk = (head + "".join(lines)).encode("utf-8", "replace")
+                    blocks.setdefault(family, CompressedBody()).append(chunk)
                 rows.clear()
+
+    def chunks(self) -> CompressedBody:
+        self.compress()
+        return CompressedBody(*(body for blocks in self._blocks.values() for body in blocks.values()))
 
 
 def full_name(name: str) -> str:
@@ -333,9 +345,9 @@ def service_metrics(out: Exposition, row: Json) -> None:
         out.add("service_alive_weight", row["alive_weight"], labels)
         out.add("service_quorum", row["quorum"], labels)
         out.add("service_suspended", row["suspended"], labels)
-        if row["guards"]["depool_threshold"]:
+        if row["guards"] and row["guards"]["depool_threshold"]:
             out.add("service_servers_kept_despite_failure", row["guards"]["kept_despite_failure"], labels)
-        if row["guards"]["damping_half_life"]:
+        if row["guards"] and row["guards"]["damping_half_life"]:
             out.add("service_servers_suppressed", row["guards"]["suppressed"], labels)
         if row["sorry_server"] is not None:
             out.add("service_sorry_server_in_use", row["sorry_server"]["in_use"], labels)

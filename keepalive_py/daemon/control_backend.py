@@ -19,6 +19,7 @@ from keepalive_py.cluster.maintenance import DRAINED
 from keepalive_py.cluster.membership import Membership
 from keepalive_py.control.backend import ClusterVersions, Configurations, Json
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.errors import ApiError, unavailable
 from keepalive_py.control.http.json_rows import encode_rows
 from keepalive_py.control.http.response_cache import ResponseCache
@@ -33,6 +34,7 @@ from keepalive_py.daemon.status.overview import overview_rows
 from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import (
     check,
+    measured_service,
     real_server,
     sections,
     slots_of,
@@ -51,6 +53,7 @@ from keepalive_py.vrrp.component import VrrpComponent
 
 __all__ = ["ControlBackend"]
 
+BLOCK_SIZE: Final = 500  # servers whose metrics are compressed together
 MAX_COUNTER_AGE: Final = 1.0  # seconds
 
 
@@ -152,8 +155,9 @@ class ControlBackend:
     def config_state(self) -> Configurations:
         return self._configurations
 
-    async def metrics(self) -> list[bytes]:
-        context, out = dataclasses.replace(await self._read_context(), history=False), Exposition()
+    async def metrics(self, *, servers: bool = True) -> CompressedBody:
+        counters = await self._read_counters(servers=servers)  # not kept: they are as large as the table
+        context, out = dataclasses.replace(self._context, counters=counters, history=False), Exposition()
         daemon_metrics(
             out,
             {
@@ -164,25 +168,28 @@ class ControlBackend:
         )
         config_metrics(out, self._configurations.summary())
         time_slice = TimeSlice()
-        for row in service_rows(context, Selector()):
-            service_metrics(out, row)
+        waiting = 0
+        for service in self._balancer.services:
+            service_metrics(out, measured_service(service, context, servers=servers))
+            waiting += 1 + servers * len(service.servers)
+            if waiting >= BLOCK_SIZE:
+                out.compress()
+                waiting = 0
             await time_slice.checkpoint()
-        pieces = []
-        for piece in out.chunks():
-            pieces.append(piece)
-            await time_slice.checkpoint()
-        return pieces
+        return out.chunks()
 
     async def _read_context(self) -> SnapshotContext:
         """Return the context with the kernel's counters, at most MAX_COUNTER_AGE old."""
         now = time.monotonic()
         if now - self._counters_read_at > MAX_COUNTER_AGE:
             self._counters_read_at = now
-            counters: AllCounters = NO_COUNTERS
-            with contextlib.suppress(KeepaliveError, OSError):
-                counters = await self._balancer.writer.dataplane.counters()
-            self._context = dataclasses.replace(self._context, counters=counters)
+            self._context = dataclasses.replace(self._context, counters=await self._read_counters())
         return self._context
+
+    async def _read_counters(self, *, servers: bool = True) -> AllCounters:
+        with contextlib.suppress(KeepaliveError, OSError):
+            return await self._balancer.writer.dataplane.counters(servers=servers)
+        return NO_COUNTERS
 
     def run_checks(self, service: str, server: str) -> int:
         """Run the checks of these servers at once. Returns their number."""

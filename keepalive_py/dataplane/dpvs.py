@@ -209,7 +209,7 @@ class DpvsDataplane:
 
     # ------------------------------------------------------------ the rest
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         """Return the statistics. The agent counts all connections, but not the open ones."""
         async with self._lock:
             return await self._table.counters()

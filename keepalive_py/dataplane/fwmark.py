@@ -267,8 +267,8 @@ class FwmarkDataplane:
 
     # ------------------------------------------------------------ the rest is that of `inner`
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
-        return await self.inner.counters()
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        return await self.inner.counters(servers=servers)
 
     async def timeouts(self) -> LvsTimeouts:
         return await self.inner.timeouts()

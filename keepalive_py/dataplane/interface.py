@@ -95,8 +95,9 @@ class Dataplane(Protocol):
     async def flush(self) -> None:
         """Remove every service, ours or not."""
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
-        """Return the statistics of the whole table."""
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        """Return the statistics of the whole table. Without `servers`, those of destinations may be
+        missing."""
 
     async def timeouts(self) -> LvsTimeouts:
         """Return the connection timeouts in seconds."""

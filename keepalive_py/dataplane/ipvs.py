@@ -171,9 +171,9 @@ class IpvsDataplane:
         async with self._lock:
             return await self._dump(Command.GET_LOCAL, wire.encode_key(key), decode)
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         async with self._lock:
-            return await self._reader.read_counters()
+            return await self._reader.read_counters(servers=servers)
 
     async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
         return await self._socket.dump(command, payload, decode, self._time_slice)
@@ -305,12 +305,12 @@ class TableReader:
             self._layouts[len(message)] = wire.settings_layout(memoryview(message))
         return self._layouts[len(message)].unpack(message)
 
-    async def read_counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def read_counters(self, *, servers: bool) -> dict[ServiceKey, ServiceCounters]:
         await self._socket.rebind_family()
         counters = {}
         for key, total in await self._dump(Command.GET_SERVICE, b"", _decode_service_counters):
             decode = partial(_decode_destination_counters, family=key.family)
-            latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
+            latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode) if servers else []
             counters[key] = ServiceCounters(total, dict(reversed(latest_first)))
         return counters
 

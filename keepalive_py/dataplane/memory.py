@@ -199,11 +199,13 @@ class MemoryDataplane:
     async def flush(self) -> None:
         self._entries.clear()
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         counters, time_slice = dict[ServiceKey, ServiceCounters](), TimeSlice()
         for key, entry in list(self._entries.items()):
             known = entry.destination_counters
-            destinations = {endpoint: known.get(endpoint, NO_COUNTERS) for endpoint in entry.destinations}
+            destinations = {
+                endpoint: known.get(endpoint, NO_COUNTERS) for endpoint in entry.destinations if servers
+            }
             counters[key] = ServiceCounters(entry.counters, destinations)
             await time_slice.checkpoint()
         return counters

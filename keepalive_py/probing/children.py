@@ -12,6 +12,7 @@ capabilities until it has executed the program.) If chroot itself fails, the end
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import grp
 import os
@@ -285,14 +286,19 @@ class Child:
         if self._on_exit is not None:
             self._on_exit(outcome)
 
+    def _name_if_wrapper_failed(self) -> str:
+        """Return the name of the ended child if it has an exit status that chroot(1) uses, else ""."""
+        with contextlib.suppress(OSError):
+            ended = os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            if ended is not None and ended.si_status in (WRAPPER_FAILED, CANNOT_EXECUTE, NOT_FOUND):
+                with open(f"/proc/{self._process.pid}/comm") as file:
+                    return file.read().strip()
+        return ""
+
     def _reap(self) -> Outcome:
         """Return how the child ended. `Popen.wait` would report success for a child that was reaped
         elsewhere, or automatically because SIGCHLD is ignored."""
-        try:
-            with open(f"/proc/{self._process.pid}/comm") as file:
-                name = file.read().strip()
-        except OSError:
-            name = ""
+        name = self._name_if_wrapper_failed()
         try:
             # Not by pidfd, which waitid(2) knows from Linux 5.4. The ended child keeps its pid until it is
             # reaped here. WNOHANG: if it was reaped elsewhere, another child may have got the pid.

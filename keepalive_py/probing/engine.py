@@ -11,28 +11,25 @@ from typing import TYPE_CHECKING, Final
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.model import SslFiles
-from keepalive_py.health.verdict import Reason, Unknown, Verdict
+from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
-from keepalive_py.probing.reactor import MAX_EVENTS, Loop, Reactor
+from keepalive_py.probing.reactor import MAX_EVENTS, NO_DEADLINE, Loop, Reactor
 from keepalive_py.probing.ring import Ring
 from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system.log import LogOnce
 
 if TYPE_CHECKING:
-    from keepalive_py.probing.calculator import Calculator
-    from keepalive_py.probing.packets.half_open import HalfOpenSockets
-    from keepalive_py.probing.packets.pings import Pings
     from keepalive_py.probing.sockets import SockAddr
 
 __all__ = ["Engine", "OnError"]
 
-MAX_STARTS: Final = 16  # probes started at a time; with 64 the first would wait 3 ms longer for their replies
-CHILD_COST: Final = 16  # to start a child takes as long as to start so many probes
+MAX_STARTS: Final = 64  # probes started at a time; the first of them waits 1 ms for the others
+CHILD_COST: Final = 64  # a child is started alone, because that takes long
 # Intervals of a second or more end at a multiple of 50 ms. With 1,000 checks a second one wake-up of the
 # process then serves 50 of them instead of 10, which saves a quarter of their CPU time.
 BATCH_TICK: Final = 0.050
@@ -181,7 +178,8 @@ class Engine:
             if job.running:
                 job.running = False
                 self.statistics.aborted += 1
-                self._release_slot(job)
+                self.statistics.in_flight -= 1
+                self.statistics.children -= job.checker.child
                 job.probe_run.abort()
         job.schedule()
 
@@ -200,24 +198,31 @@ class Engine:
             self.reactor.dispatch()
         self._set_timer()
 
+    def lag(self) -> float:
+        """Return the seconds for which the first check in line has been due."""
+        routine = self.reactor.routine.next()
+        due = min(self._queue.first_due(), NO_DEADLINE if routine is None else routine)
+        return max(0.0, self.clock() - due)
+
     def _set_timer(self) -> None:
         self.reactor.set_timer(at_once=self._queue.can_start())
 
     def _start_due(self) -> None:
+        """Handle timeouts and retries first, then routine checks."""
         now = self.clock()
         budget = MAX_STARTS
-        queue, pop_due = self._queue, self.reactor.wheel.pop
-        while budget > 0:
-            job = queue.pop() if queue.has_jobs else None
-            if job is not None:
-                self._start(job, now)
-            else:
-                entry = pop_due(now)
-                if entry is None:
-                    return
-                entry.expire(now)
-                job = entry if type(entry) is Job else None
-            budget -= CHILD_COST if job is not None and job.checker.child else 1
+        queue = self._queue
+        for pop_due in (self.reactor.wheel.pop, self.reactor.routine.pop):
+            while budget > 0:
+                job = queue.pop() if queue.has_jobs else None
+                if job is not None:
+                    self._start(job, now)
+                elif (entry := pop_due(now)) is None:
+                    break
+                else:
+                    entry.expire(now)
+                    job = entry if type(entry) is Job else None
+                budget -= CHILD_COST if job is not None and job.checker.child else 1
 
     def on_due(self, job: Job, now: float) -> None:
         if self._queue.is_at_limit(job.checker):
@@ -234,39 +239,38 @@ class Engine:
         statistics.late.add(late if late > 0.0 else 0.0)
         job.start(now)
 
-    def _release_slot(self, job: Job) -> None:
-        self.statistics.in_flight -= 1
-        self.statistics.children -= job.checker.child
-
     # Verdicts and errors.
 
     def on_finished(self, job: Job, verdict: Verdict) -> None:
         """Report the verdict to the subscriptions that are due, and schedule the next run."""
-        ended = self.clock()
-        job.running = False
-        self._release_slot(job)
-        self.statistics.count(job.config.KIND, verdict, ended - job.started)
+        statistics, started, ended = self.statistics, job.started, self.clock()
+        is_child = job.checker.child
+        job.running = job.is_retry = False
+        statistics.in_flight -= 1
+        statistics.children -= is_child
+        statistics.count(job.config.KIND, verdict, ended - started)
         if type(verdict) is Unknown and verdict.reason is not Reason.BUG:
             self._errors.report((job.config.KIND, verdict), verdict.reason, verdict.detail)
-        base = job.started if job.checker.child else ended
         reports = 0
-        for subscription in list(job.subscriptions):
-            if subscription.job is job and subscription.accepts(verdict, job.started):
-                subscription.delay = self._report(subscription, verdict, job.started, ended)
-                due = base + subscription.delay
-                if subscription.delay >= MIN_BATCH_INTERVAL:
-                    due = round(due / BATCH_TICK) * BATCH_TICK
-                subscription.due = due if due > ended else ended
-                reports += 1
+        for subscription in job.subscriptions[:]:
+            if subscription.job is not job or not subscription.accepts(verdict, started):
+                continue
+            try:
+                delay = subscription.report(verdict, started, ended)
+            except Exception as error:  # it must not cancel the schedule or the other subscriptions
+                self.report_bug(error)
+                delay = subscription.check.delay_loop
+            if type(verdict) is Failed:
+                subscription.failures += 1
+                job.is_retry |= subscription.failures <= subscription.check.retry
+            elif type(verdict) is Passed:
+                subscription.failures = 0
+            due = (started if is_child else ended) + delay
+            if delay >= MIN_BATCH_INTERVAL:
+                due = round(due / BATCH_TICK) * BATCH_TICK
+            subscription.delay = delay if delay > 0.0 else 0.0
+            subscription.due = due if due > ended else ended
+            reports += 1
         if reports > 1:
-            self.statistics.shared += reports - 1
+            statistics.shared += reports - 1
         job.schedule()
-
-    def _report(self, subscription: Subscription, verdict: Verdict, started: float, ended: float) -> float:
-        """Return the seconds until the next run."""
-        try:
-            delay = subscription.report(verdict, started, ended)
-            return delay if delay > 0.0 else 0.0
-        except Exception as error:  # it must not cancel the schedule or the other subscriptions
-            self.report_bug(error)
-            return subscription.check.delay_loop

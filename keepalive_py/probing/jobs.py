@@ -5,12 +5,14 @@ from __future__ import annotations
 import resource
 from collections import deque
 from collections.abc import Callable
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
+from keepalive_py.probing.connect_run import ConnectRun
 from keepalive_py.probing.probe import ProbeRun
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, TICK
 from keepalive_py.probing.statistics import Statistics
@@ -38,9 +40,9 @@ Report = Callable[[Verdict, float, float], float]
 
 
 class Subscription:
-    """One check of one real server. `due`: the time of its next verdict."""
+    """One check of one real server. `due`: the time of its next verdict; `failures`: those in a row."""
 
-    __slots__ = ("check", "delay", "due", "job", "report", "suspended")
+    __slots__ = ("check", "delay", "due", "failures", "job", "report", "suspended")
 
     def __init__(self, job: Job, check: CheckConfig, report: Report, due: float) -> None:
         self.job: Job | None = job
@@ -49,6 +51,7 @@ class Subscription:
         self.due = due
         self.delay = check.delay_loop
         self.suspended = False
+        self.failures = 0
 
     def accepts(self, verdict: Verdict, started: float) -> bool:
         """Return whether to report the verdict of a probe that started at `started`.
@@ -62,15 +65,18 @@ class Subscription:
 class Job:
     """A probe that is repeated for its subscriptions. The wheel holds it until it is due.
 
-    `key`: identical checks have the same one and share the job; None: not shared.
+    `key`: identical checks have the same one and share the job; None: not shared. `is_retry`: the next run
+    can confirm a failure, so it goes before routine checks.
     """
 
     __slots__ = (
         "_scheduler",
+        "_wheel",
         "arguments",
         "checker",
         "config",
         "due",
+        "is_retry",
         "key",
         "max_duration",
         "probe_run",
@@ -91,7 +97,14 @@ class Job:
             self.arguments = (config, checker.memory(config))
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
         self.subscriptions: list[Subscription] = []
-        self.probe_run = ProbeRun(scheduler, self.on_finished)
+        reactor, on_finished = scheduler.reactor, MethodType(scheduler.on_finished, self)
+        self.probe_run: ProbeRun | ConnectRun
+        if reactor.ring is not None and checker.only_connects and (connect := checker.only_connects(config)):
+            self.probe_run, self.arguments = ConnectRun(reactor, reactor.ring, connect, on_finished), ()
+        else:
+            self.probe_run = ProbeRun(scheduler, on_finished)
+        self._wheel = reactor.routine
+        self.is_retry = False
         self.running = False
         self.queued = False
         self.due = NO_DEADLINE
@@ -101,37 +114,38 @@ class Job:
     def expire(self, now: float) -> None:
         self._scheduler.on_due(self, now)
 
-    def on_finished(self, verdict: Verdict) -> None:
-        self._scheduler.on_finished(self, verdict)
-
     def start(self, now: float) -> None:
         self.running = True
         self.started = now
-        probe = self.checker.probe
-        assert probe is not None
-        self.probe_run.start(probe(*self.arguments), self.max_duration)
+        run, probe = self.probe_run, self.checker.probe
+        if isinstance(run, ConnectRun):
+            run.begin(now)
+        else:
+            assert probe is not None
+            run.start(probe(*self.arguments), self.max_duration)
 
     def schedule(self) -> None:
         """Set the alarm for the earliest subscription, unless the probe is running or queued."""
         if self.running or self.queued:
             return
-        self.due = NO_DEADLINE
+        due = NO_DEADLINE
         for subscription in self.subscriptions:
-            if not subscription.suspended and subscription.due < self.due:
-                self.due = subscription.due
-        wheel = self._scheduler.reactor.wheel
-        if self.due == NO_DEADLINE:
-            wheel.take(self)
-        else:
-            tolerance = TICK_TOLERANCE if self.due > self.started + TICK else 0.0
-            wheel.put(self, self.due - tolerance)
+            if not subscription.suspended and subscription.due < due:
+                due = subscription.due
+        self.due = due
+        if self.slot != NOT_SCHEDULED:
+            self._wheel.take(self)
+        if due != NO_DEADLINE:
+            reactor = self._scheduler.reactor
+            wheel = self._wheel = reactor.wheel if self.is_retry else reactor.routine
+            wheel.put(self, due - TICK_TOLERANCE if due > self.started + TICK else due)
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
     """`probes`: sockets at a time; `descriptors_kept_free`: for the rest of the process, out of
     RLIMIT_NOFILE; `children`: processes at a time. Jobs beyond the limits wait in the order of their due
-    times."""
+    times, behind retries."""
 
     probes: int = 50_000
     descriptors_kept_free: int = 256
@@ -162,9 +176,13 @@ class StartQueue:
         return self._statistics.in_flight - self._statistics.children >= self._max_sockets
 
     def put(self, job: Job) -> None:
-        job.queued = True
-        self._queues[job.checker.child].append(job)
-        self.has_jobs = True
+        job.queued = self.has_jobs = True
+        queue = self._queues[job.checker.child]
+        (queue.appendleft if job.is_retry else queue.append)(job)
+
+    def first_due(self) -> float:
+        """Return the time at which the jobs at the head of the queues were due, or infinity."""
+        return min((queue[0].due for queue in self._queues if queue and queue[0].queued), default=NO_DEADLINE)
 
     def pop(self) -> Job | None:
         """Remove and return the next job that can start now."""

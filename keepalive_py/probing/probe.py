@@ -21,6 +21,7 @@ from keepalive_py.checkers.operations import (
     Send,
     SendSyn,
     StartTls,
+    Warn,
 )
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
@@ -30,11 +31,12 @@ from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.connection import PENDING, Connection, RingConnection
 from keepalive_py.probing.errno_map import CONNTRACK_FULL, LocalProbeError, is_conntrack_full, local_error
 from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSockets
-from keepalive_py.probing.packets.pings import Pings
+from keepalive_py.probing.packets.pings import PendingEcho, Pings
 from keepalive_py.probing.packets.raw_tcp_probe import RawTcpProbe
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, Reactor
 from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, sockaddr
 from keepalive_py.probing.tls import TlsConnection
+from keepalive_py.system import log
 
 __all__ = ["ProbeContext", "ProbeRun"]
 
@@ -88,7 +90,7 @@ class ProbeRun:
         "context",
         "deadline",
         "family",
-        "half_open",
+        "prepared",
         "reactor",
         "reads_left",
         "slot",
@@ -104,7 +106,7 @@ class ProbeRun:
         self.family = 0
         self.target: Endpoint | None = None
         self.address: SockAddr | bytes = ()  # as the type of connection needs it
-        self.half_open: HalfOpenCheck | None = None
+        self.prepared: HalfOpenCheck | PendingEcho | None = None  # the packet of the last run
         self._reset()
 
     def _reset(self) -> None:
@@ -353,14 +355,18 @@ def _try(run: ProbeRun, awaited: str, timeout: float, result: Any, operation: Ca
 
 
 def _ping(run: ProbeRun, request: Ping) -> Any:
-    run.task = run.context.pings.send(request, run.on_result)
+    echo = run.prepared
+    if type(echo) is not PendingEcho or not echo.is_valid:
+        echo = run.prepared = run.context.pings.prepare(request, run.on_result)
+    echo.start()
+    run.task = echo
     return run.wait_for("echo reply", request.timeout)
 
 
 def _send_syn(run: ProbeRun, request: SendSyn) -> Any:
-    check = run.half_open
-    if check is None or not check.is_valid:
-        check = run.half_open = run.context.half_open.prepare(request, run.on_result)
+    check = run.prepared
+    if type(check) is not HalfOpenCheck or not check.is_valid:
+        check = run.prepared = run.context.half_open.prepare(request, run.on_result)
     check.start()
     run.task = check
     return run.wait_for(CONNECTION, request.timeout)
@@ -386,6 +392,10 @@ def _run_script(run: ProbeRun, request: Run) -> Any:
     return PENDING
 
 
+def _warn(run: ProbeRun, request: Warn) -> None:
+    log.warn_ratelimited(f"Check of {request.server}: {request.text}", server=str(request.server))
+
+
 HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {
     Connect: _connect,
     SendSyn: _send_syn,
@@ -398,4 +408,5 @@ HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {
     RequestWithTcpOption: _request_with_option,
     Run: _run_script,
     Calculate: _calculate,
+    Warn: _warn,
 }

@@ -103,12 +103,16 @@ class FdHandler(Protocol):
 
 
 class Reactor:
-    """Dispatches epoll events and holds the deadlines. `backlog`: callbacks for the next round."""
+    """Dispatches epoll events and holds the deadlines. `backlog`: callbacks for the next round.
+
+    `wheel` has timeouts and retries. `routine` has all other starts, which wait if the process is
+    overloaded."""
 
     def __init__(self, clock: Callable[[], float], ring: Ring | None) -> None:
         self.clock = clock
         self.ring = ring
         self.wheel = Wheel(TICK)
+        self.routine = Wheel(TICK)
         self.epoll = select.epoll()
         if ring is not None:
             self.epoll.register(ring.fd, select.EPOLLIN)
@@ -175,10 +179,12 @@ class Reactor:
             callback()
 
     def set_timer(self, *, at_once: bool) -> None:
-        """Wake up for the first deadline of the wheel, or in the next iteration of the loop."""
+        """Wake up for the first deadline of the wheels, or in the next iteration of the loop."""
         if self._loop is None:
             return
         due = self.clock() if at_once or self.backlog else self.wheel.next()
+        if (start := self.routine.next()) is not None and (due is None or start < due):
+            due = start
         if due is None or (self._timer is not None and self._timer_due <= due):
             return
         if self._timer is not None:

@@ -16,6 +16,8 @@ from keepalive_py.probing.errno_map import local_error
 __all__ = ["IP_RECVERR", "SockAddr", "encode_sockaddr", "open_socket", "sockaddr"]
 
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
+SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
+SHARED_BUFFER: Final = 64 << 20  # bytes; the kernel doubles it, which is 2 kB for each of 65,535 targets
 IP_BIND_ADDRESS_NO_PORT: Final = 24  # linux/in.h; in Python's socket module from 3.12
 IP_RECVERR: Final[dict[int, tuple[int, int]]] = {  # level and option, by family
     socket.AF_INET: (socket.IPPROTO_IP, 11),
@@ -32,13 +34,25 @@ def sockaddr(target: Endpoint, interface: str | None) -> SockAddr:
     """Return `target` for connect(2). A link-local IPv6 address gets the interface as its scope."""
     if target.address.version == 4:
         return (str(target.address), target.port)
-    scope = 0
-    if interface is not None and target.address.is_link_local:
+    return (str(target.address), target.port, 0, index_of(interface) if target.address.is_link_local else 0)
+
+
+def index_of(interface: str | None) -> int:
+    """Return 0 for None. An interface that is created anew has another index. Raises LocalProbeError."""
+    try:
+        return 0 if interface is None else socket.if_nametoindex(interface)
+    except OSError as error:
+        raise local_error(error.errno or errno.ENODEV, f"interface {interface}") from None
+
+
+def make_room(sock: SocketType) -> None:
+    """Raise the limits of a socket that all targets share; they take no memory. Packets that wait for the ARP
+    reply of a dead neighbour count against one, and the errors about them against the other."""
+    for forced, option in ((SO_SNDBUFFORCE, socket.SO_SNDBUF), (SO_RCVBUFFORCE, socket.SO_RCVBUF)):
         try:
-            scope = socket.if_nametoindex(interface)
-        except OSError as error:
-            raise local_error(error.errno or 0, f"interface {interface}") from None
-    return (str(target.address), target.port, 0, scope)
+            sock.setsockopt(socket.SOL_SOCKET, forced, SHARED_BUFFER)
+        except PermissionError:  # without CAP_NET_ADMIN, net.core.wmem_max and rmem_max limit it
+            sock.setsockopt(socket.SOL_SOCKET, option, SHARED_BUFFER)
 
 
 def encode_sockaddr(address: SockAddr) -> bytes:

@@ -14,19 +14,17 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 
 __all__ = [
-    "Header",
     "Query",
     "Rcode",
     "RecordType",
     "encode_query",
-    "parse_header",
+    "response_code",
 ]
 
 HEADER: Final = struct.Struct("!HHHHHH")  # id, flags, then the counts of the four sections
 TAIL: Final = struct.Struct("!HH")  # type, class
 CLASS_IN: Final = 1
 QR: Final = 0x8000
-TC: Final = 0x0200
 RD: Final = 0x0100
 MAX_LABEL_LENGTH: Final = 63
 MAX_NAME_LENGTH: Final = 255
@@ -71,16 +69,6 @@ class Query:
     type: RecordType
 
 
-@dataclass(frozen=True, slots=True)
-class Header:
-    """The header fields that a check reads. `rcode` may be a number that `Rcode` does not have."""
-
-    identifier: int
-    is_response: bool
-    rcode: int
-    truncated: bool = False
-
-
 def encode_name(name: str) -> bytes:
     """Encode a name as labels. Raises WireError if a label is empty or over 63 bytes, or the name
     over 255."""
@@ -103,9 +91,8 @@ def encode_query(query: Query) -> bytes:
     return head + encode_name(query.name) + TAIL.pack(query.type, CLASS_IN)
 
 
-def parse_header(message: bytes) -> Header | None:
-    """Return the header of a message, or None if the message is too short."""
-    if len(message) < HEADER.size:
+def response_code(message: bytes, identifier: bytes) -> int | None:
+    """Return the code of a response to the query that began with these two bytes; None for anything else."""
+    if len(message) < HEADER.size or message[:2] != identifier or not message[2] & QR >> 8:
         return None
-    identifier, flags, *_ = HEADER.unpack_from(message)
-    return Header(identifier, bool(flags & QR), flags & 0x0F, bool(flags & TC))
+    return message[3] & 0x0F

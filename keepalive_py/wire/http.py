@@ -2,8 +2,9 @@
 
 The request is the one of keepalived, byte for byte, unless it has more fields.
 
-The response is read as keepalived reads it (any protocol name, a status of three digits, headers below 4095
-bytes, chunks not decoded) with two differences. A status line without a reason and header lines that end with
+The response is read as keepalived reads it (any protocol name, a status of three digits, chunks not decoded)
+with these differences. Interim responses are skipped (RFC 9110 section 15.2), and headers may be large.
+A status line without a reason and header lines that end with
 LF alone are accepted (RFC 9112 sections 2.2 and 4). And a response ends where its framing says so (RFC 9112
 section 6.3), not only with the connection: a server that keeps the connection open does not let the check
 time out.
@@ -18,12 +19,15 @@ from typing import Final
 
 __all__ = ["HEADER_LIMIT", "ResponseReader", "encode_get"]
 
-HEADER_LIMIT: Final = 4094  # bytes of headers, their end included (keepalived's buffer)
+HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, their end included
+MAX_CACHED_HEAD: Final = 4096  # bytes
+SWITCHING_PROTOCOLS: Final = 101  # the only final status below 200
 USER_AGENT: Final = "KeepAliveClient"
 # http_protocol of keepalived.conf(5): the version sent, and whether "Connection: close" is.
 PROTOCOLS: Final = {"1.0": ("1.0", False), "1.0C": ("1.0", True), "1.1": ("1.1", True)}
 
 STATUS: Final = re.compile(rb"[^ \r\n]* ([0-9]{3})(?=[ \r\n])")
+EMPTY_LINE: Final = re.compile(rb"\n\r?\n")
 FRAMING: Final = re.compile(rb"(?i)\n(?:content-length:([^\n]*)|transfer-encoding:([^\n]*))")
 CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\n]*)?\r?\n")
 CHUNK_LINE_LIMIT: Final = 4096
@@ -49,10 +53,8 @@ def _field_name(line: str) -> str:
 
 def end_of_headers(head: bytes) -> int:
     """Return the offset behind the empty line that ends the headers, or 0 without one."""
-    after_lf, after_crlf = head.find(b"\n\n") + 2, head.find(b"\n\r\n") + 3
-    if after_lf == 1:
-        return 0 if after_crlf == 2 else after_crlf
-    return after_lf if after_crlf == 2 else min(after_lf, after_crlf)
+    match = EMPTY_LINE.search(head)
+    return match.end() if match else 0
 
 
 @lru_cache(maxsize=64)
@@ -80,14 +82,14 @@ class ResponseReader:
     """Reads a response in pieces. `status` is None until the headers are complete, and stays None if there
     are none; `complete` says that the response has ended."""
 
-    __slots__ = ("_framing", "_head", "_left", "complete", "empty", "status")
+    __slots__ = ("_framing", "_head", "_left", "complete", "empty", "length", "status")
 
     def __init__(self) -> None:
         self.status: int | None = None
         self.complete = False
         self.empty = True
         self._head = b""
-        self._left = 0
+        self.length = self._left = 0
         # Not a bound method: it would refer back to the reader, which only the garbage collector could free.
         self._framing: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
 
@@ -99,15 +101,29 @@ class ResponseReader:
         self.empty = False
         return self._framing(self, piece)
 
+    @property
+    def has_too_many_headers(self) -> bool:
+        return self._framing is ResponseReader._headers and len(self._head) > HEADER_LIMIT
+
+    @property
+    def missing(self) -> int:
+        """The bytes that an ended response lacks of its declared length."""
+        return self._left if self._framing is ResponseReader._counted else 0
+
     def _headers(self, piece: bytes) -> bytes:
         head = self._head + piece
-        end = end_of_headers(head)
-        if not 0 < end <= HEADER_LIMIT:
-            self._head = head
-            self.complete = len(head) > HEADER_LIMIT
-            return b""
-        self._head = b""
-        self.status, self._left = parse_headers(head[:end])
+        while True:
+            end = end_of_headers(head)
+            if not 0 < end <= HEADER_LIMIT:
+                self._head = head
+                self.complete = len(head) > HEADER_LIMIT
+                return b""
+            parse = parse_headers if end <= MAX_CACHED_HEAD else parse_headers.__wrapped__
+            status, self._left = parse(head[:end])
+            if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
+                break
+            head = head[end:]
+        self._head, self.status, self.length = b"", status, self._left
         if self._left == CHUNKED:
             self._left = 0
             self._framing = ResponseReader._chunked

@@ -11,17 +11,17 @@ Three kinds of socket handle the bytes differently, see `icmp(7)` and `raw(7)`:
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Family
 
-__all__ = ["Echo", "checksum", "encode_echo", "parse_echo", "parse_reply", "strip_ip_header"]
+__all__ = ["HEADER", "REPLY", "Echo", "checksum", "echo_encoder", "parse_echo"]
 
 HEADER: Final = struct.Struct("!BBHHH")  # type, code, checksum, identifier, sequence
 REQUEST: Final = {Family.INET: 8, Family.INET6: 128}
 REPLY: Final = {Family.INET: 0, Family.INET6: 129}
-MINIMAL_IPV4_HEADER: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,40 +43,28 @@ def checksum(packet: bytes) -> int:
     return ~total & 0xFFFF
 
 
-def encode_echo(family: Family, echo: Echo) -> bytes:
-    """Encode an echo request.
+def echo_encoder(family: Family, identifier: int, payload: bytes) -> Callable[[int], bytes]:
+    """Return a function that encodes the echo request with a sequence number.
 
-    The checksum of IPv6 stays zero: it covers addresses that only the kernel knows, so the kernel computes it
-    (RFC 3542 section 3.1).
+    Only that number changes the checksum (RFC 1624). The one of IPv6 stays zero: it covers addresses that
+    only the kernel knows, so the kernel computes it (RFC 3542 section 3.1).
     """
-    header = HEADER.pack(REQUEST[family], 0, 0, echo.identifier, echo.sequence)
-    if family is Family.INET6:
-        return header + echo.payload
-    total = checksum(header + echo.payload)
-    return HEADER.pack(REQUEST[family], 0, total, echo.identifier, echo.sequence) + echo.payload
+    kind, has_checksum = REQUEST[family], family is Family.INET
+    others = ~checksum(HEADER.pack(kind, 0, 0, identifier, 0) + payload) & 0xFFFF
 
+    def encode(sequence: int) -> bytes:
+        total = others + sequence
+        check = ~(total + (total >> 16)) & 0xFFFF if has_checksum else 0
+        return HEADER.pack(kind, 0, check, identifier, sequence) + payload
 
-def parse_reply(family: Family, packet: bytes) -> Echo | None:
-    """Return the echo reply in an ICMP message without IP header, or None."""
-    return _parse(REPLY[family], packet)
+    return encode
 
 
 def parse_echo(family: Family, packet: bytes) -> Echo | None:
     """Return the echo request in an ICMP message, which the kernel's error queue quotes, or None."""
-    return _parse(REQUEST[family], packet)
-
-
-def _parse(kind: int, packet: bytes) -> Echo | None:
     if len(packet) < HEADER.size:
         return None
     received_kind, code, _checksum, identifier, sequence = HEADER.unpack_from(packet)
-    if received_kind != kind or code != 0:
+    if received_kind != REQUEST[family] or code != 0:
         return None
     return Echo(identifier, sequence, packet[HEADER.size :])
-
-
-def strip_ip_header(packet: bytes) -> bytes:
-    """Return the packet without the IPv4 header that a raw socket delivers, or b"" if it has none."""
-    if len(packet) < MINIMAL_IPV4_HEADER or packet[0] >> 4 != 4:
-        return b""
-    return packet[(packet[0] & 0x0F) * 4 :]

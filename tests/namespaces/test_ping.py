@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import socket
 from collections.abc import Iterator
 from ipaddress import ip_address
 from pathlib import Path
@@ -10,10 +12,13 @@ from pathlib import Path
 import pytest
 from lab.verdicts import first_verdict
 
+from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.ping import PingCheck
+from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.net import Endpoint
+from keepalive_py.probing import Engine
 
 RANGE = Path("/proc/sys/net/ipv4/ping_group_range")
 
@@ -82,3 +87,49 @@ def test_silence_fails_in_time(pinger: Pinger) -> None:
     pinger.there.sysctl("net.ipv4.icmp_echo_ignore_all", 1)
     verdict = pinger.ask("10.0.0.2", timeout=0.3)
     assert verdict == Failed(Reason.TIMEOUT, "no echo reply in time")
+
+
+async def rounds(checks, between):
+    """Return the verdicts of two rounds of the checks by one engine."""
+    engine = Engine(registry=REGISTRY, on_error=lambda _reason, _text: None)
+    engine.attach(asyncio.get_running_loop())
+    found = []
+    try:
+        for step in (between, lambda: None):
+            futures = [asyncio.get_running_loop().create_future() for _ in checks]
+            subscriptions = [
+                engine.add(
+                    check, lambda verdict, *_, future=future: future.set_result(verdict) or 99.0, first_in=0.0
+                )
+                for check, future in zip(checks, futures, strict=True)
+            ]
+            found.append(await asyncio.gather(*futures))
+            for subscription in subscriptions:
+                engine.remove(subscription)
+            await asyncio.to_thread(step)
+    finally:
+        await engine.close()
+    return found
+
+
+def test_checks_follow_an_interface_that_is_created_anew(pinger):
+    def recreate():
+        pinger.here.ip("link delete veth-a")
+        link(pinger.here, "veth-a", pinger.there, "veth-b")
+        pinger.here.ip("address add 10.0.0.1/24 dev veth-a")
+        pinger.there.ip("address add 10.0.0.2/24 dev veth-b")
+
+    with pinger.there.call(socket.create_server, ("", 80)):
+        options = {"target": Endpoint(ip_address("10.0.0.2"), 80), "bind_if": "veth-a"}
+        checks = [PingCheck(**options), TcpCheck(half_open=True, **options), TcpCheck(**options)]
+
+        assert pinger.here.run(rounds(checks, recreate)) == [[PASSED] * 3] * 2
+
+
+def test_dead_neighbours_do_not_fill_the_socket(pinger):
+    pinger.here.ip("route add 10.1.0.0/16 dev veth-a")
+    addresses = [*(ip_address("10.1.0.1") + number for number in range(400)), ip_address("10.0.0.2")]
+    checks = [PingCheck(target=Endpoint(address, 0), connect_timeout=1.0) for address in addresses]
+
+    for *dead, alive in pinger.here.run(rounds(checks, lambda: None)):
+        assert ({type(verdict) for verdict in dead}, alive) == ({Failed}, PASSED)

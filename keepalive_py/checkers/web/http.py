@@ -11,24 +11,23 @@ times `connect_timeout`, whichever is longer, which limits servers that send a b
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import (
-    Calculate,
     Checker,
-    Operation,
     Probe,
     ProbeFailed,
     Receive,
     Send,
     StartTls,
+    Warn,
     connection,
 )
 from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
+from keepalive_py.checkers.web.body import Body, search
 from keepalive_py.checkers.web.headers import header_keyword
-from keepalive_py.checkers.web.regex import IGNORED, OPTIONS, TooSlow, UnusablePattern, compile_pattern
+from keepalive_py.checkers.web.regex import IGNORED, OPTIONS, UnusablePattern, compile_pattern
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import (
     Custom,
@@ -60,16 +59,9 @@ from keepalive_py.health.events import AttemptFailed, CheckFailed, CheckPassed, 
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.net import Endpoint
-from keepalive_py.wire.http import ResponseReader, encode_get
+from keepalive_py.wire.http import HEADER_LIMIT, ResponseReader, encode_get
 
-CHUNK_SIZE: Final = 16384
-MAX_BODY_LENGTH: Final = 1 << 20  # bytes that a regex searches
-# Short searches run in the event loop, others in the thread for calculations. Only small bodies count as
-# short: `regex` checks its timeout so rarely that on larger ones 1 ms can become 100 ms.
-INLINE_BODY_LENGTH: Final = 16384  # bytes
-INLINE_SEARCH_TIMEOUT: Final = 0.001  # seconds of CPU time
-SEARCH_TIMEOUT: Final = 0.25  # seconds of CPU time in the thread
-MAX_SEARCH_TIMEOUTS: Final = 2  # in a row; a single one may be caused by the load of this host
+CHUNK_SIZE: Final = 65536
 OFFSET: Final = Integer(0)
 
 
@@ -349,13 +341,20 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
                 yield request.hello
             yield request.send
         reader = ResponseReader()
-        body = Body(url)
-        body.take(reader.feed((yield request.first_read)))
-        while not reader.complete:
-            body.take(reader.feed((yield request.next_read)))
+        body = None if url.digest is None and url.regex is None else Body(url)
+        piece = reader.feed((yield request.first_read))
+        while True:
+            if body is not None and body.take(piece):
+                yield from search(body, memory, is_whole=False)
+            if reader.complete:
+                break
+            piece = reader.feed((yield request.next_read))
+        if reader.missing:
+            yield Warn(config.target, f"{url.path} lacks {reader.missing} of its {reader.length} bytes")
         failed: Failed | Unknown | None = evaluate(url, reader, body)
-        if failed is None and url.regex is not None:
-            failed = yield from search(url, body.kept(), memory)
+        if failed is None and body is not None and url.regex is not None:
+            yield from search(body, memory, is_whole=True)
+            failed = body.failure
     except ProbeFailed:
         memory.failed()
         raise
@@ -370,42 +369,15 @@ def host_of(target: Endpoint) -> str:
     return str(target)
 
 
-class Body:
-    """The parts of a response body that the criteria of a url need."""
-
-    __slots__ = ("_digest", "_kept")
-
-    def __init__(self, url: Url) -> None:
-        self._digest: Any = None
-        if url.digest is not None:
-            import hashlib  # not needed to read a configuration
-
-            self._digest = hashlib.md5(usedforsecurity=False)
-        self._kept = None if url.regex is None else bytearray()
-
-    def take(self, piece: bytes) -> None:
-        if self._digest is not None:
-            self._digest.update(piece)
-        if self._kept is not None and len(self._kept) < MAX_BODY_LENGTH:
-            self._kept += piece[: MAX_BODY_LENGTH - len(self._kept)]
-
-    def digest(self) -> bytes:
-        assert self._digest is not None
-        digest: bytes = self._digest.digest()
-        return digest
-
-    def kept(self) -> bytes:
-        assert self._kept is not None
-        return bytes(self._kept)
-
-
-def evaluate(url: Url, reader: ResponseReader, body: Body) -> Failed | None:
+def evaluate(url: Url, reader: ResponseReader, body: Body | None) -> Failed | None:
     """Compare data, status and digest with the url's criteria, in keepalived's order; the regex is last."""
     if reader.empty:
         return Failed(Reason.NO_DATA, "the connection was closed without a response")
+    if reader.status is None and reader.has_too_many_headers:
+        return Failed(Reason.STATUS, f"the headers of the response have more than {HEADER_LIMIT >> 10} kB")
     failed = _wrong_status(url, reader.status)
-    if failed is None and url.digest is not None:
-        failed = _wrong_digest(url.digest, body.digest())
+    if failed is None and body is not None and url.digest is not None:
+        failed = _wrong_digest(url.digest, body.digest.digest())
     return failed
 
 
@@ -430,41 +402,6 @@ def _wrong_digest(expected: bytes, digest: bytes) -> Failed | None:
     if expected == digest:
         return None
     return Failed(Reason.DIGEST, f"digest {digest.hex()}, expected {expected.hex()}")
-
-
-def search(url: Url, body: bytes, memory: Sequence) -> Generator[Operation, Any, Failed | Unknown | None]:
-    """Search for the pattern of the url. The time limit is for each search, so one server's response
-    cannot use up the time of others."""
-    assert url.regex is not None
-    try:
-        pattern = compile_pattern(url.regex, url.regex_options)
-    except UnusablePattern as error:
-        return Failed(Reason.REGEX, f"the pattern cannot be used: {error}")
-
-    def matches(timeout: float) -> bool:
-        return pattern.matches(body, url.regex_min_offset, url.regex_max_offset, timeout)
-
-    matched: bool | None = None
-    if len(body) <= INLINE_BODY_LENGTH and not memory.timeouts:
-        with suppress(TooSlow):
-            matched = matches(INLINE_SEARCH_TIMEOUT)
-    if matched is None:
-        try:
-            matched = yield Calculate(lambda: matches(SEARCH_TIMEOUT), penalty=memory.timeouts)
-        except TooSlow:
-            return _timed_out(memory)
-    memory.timeouts = 0
-    if matched is not url.regex_no_match:
-        return None
-    return Failed(Reason.REGEX, "the pattern was found" if matched else "the pattern was not found")
-
-
-def _timed_out(memory: Sequence) -> Failed | Unknown:
-    memory.timeouts += 1
-    detail = f"the search for the pattern took longer than {SEARCH_TIMEOUT:g} s"
-    if memory.timeouts < MAX_SEARCH_TIMEOUTS:
-        return Unknown(Reason.LOCAL_ERROR, detail)
-    return Failed(Reason.REGEX_TIMEOUT, detail)
 
 
 def sharing_key(config: HttpCheckConfig) -> object:

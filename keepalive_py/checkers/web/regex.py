@@ -15,6 +15,7 @@ counterpart.
 
 from __future__ import annotations
 
+import codecs
 import re
 import warnings
 from functools import lru_cache
@@ -97,28 +98,32 @@ class Pattern:
     characters: bool
     first_line: bool
 
-    def matches(self, body: bytes, first: int, last: int | None, timeout: float) -> bool:
-        """Search for a match that starts at one of the byte offsets `first`..`last`. Raise TooSlow after
-        `timeout` seconds of CPU time of the process."""
+    def search(
+        self, body: bytes, first: int, last: int | None, timeout: float, *, is_whole: bool = True
+    ) -> bool | int:
+        """Return whether a match starts at one of the byte offsets `first`..`last`. If `body` is only the
+        beginning and does not decide, return the offset from which to search when there is more. Raise
+        TooSlow after `timeout` seconds of CPU time of the process."""
+        text: Any = body
+        start = first
         if self.characters:
-            start = self._search(body[first:].decode("utf-8", "surrogateescape"), 0, "\n", timeout)
-            return start is not None and (last is None or first + start <= last)
-        start = self._search(body, first, b"\n", timeout)
-        return start is not None and (last is None or start <= last)
-
-    def _search(self, text: Any, start: int, newline: Any, timeout: float) -> int | None:
-        """Return the byte offset of the leftmost match."""
+            decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
+            text, start = decoder.decode(body, is_whole), len(body[:first].decode("utf-8", "surrogateescape"))
         try:
-            match = self.compiled.search(text, start, timeout=timeout)
+            match = self.compiled.search(text, start, timeout=timeout, partial=not is_whole)
         except (TimeoutError, MemoryError):  # `regex` uses up to 1 GB for backtracking
             raise TooSlow(timeout) from None
-        if match is None:
-            return None
-        if self.first_line and newline in text[start : match.start()]:
-            return None
-        if self.characters:
-            return len(text[: match.start()].encode("utf-8", "surrogateescape"))
-        return int(match.start())
+        if match is None and is_whole:
+            return False
+        found = len(text) if match is None else match.start()
+        if self.first_line and text.find("\n" if self.characters else b"\n", start, found) >= 0:
+            return False
+        offset = len(text[:found].encode("utf-8", "surrogateescape")) if self.characters else found
+        if last is not None and offset > last:
+            return False
+        # `$` and `\b` would take the end of the text for that of the body.
+        is_certain = is_whole or (match is not None and not match.partial and match.end() < len(text) - 1)
+        return True if is_certain else max(first, int(offset))
 
 
 @lru_cache(maxsize=4096)

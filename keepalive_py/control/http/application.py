@@ -184,11 +184,12 @@ async def write_response(
     raw = value if isinstance(value, RawResponse) else RawResponse(encode_json(value))
     headers = {"Content-Type": raw.type, **COMMON_HEADERS, **raw.headers}
     response = web.StreamResponse(status=raw.status, headers=headers)
-    response.content_length = sum(map(len, raw.chunks))
+    response.content_length = raw.size
     await response.prepare(request)
     with contextlib.suppress(ConnectionError):  # the client left before the end
         for chunk in raw.chunks if request.method != "HEAD" else ():
             await response.write(chunk)
+            await asyncio.sleep(0)  # a client that reads fast must not hold up the checks
     return response
 
 

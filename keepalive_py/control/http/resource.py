@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.caller import Caller, Role
+from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.fields import Field
 from keepalive_py.dataclasses import dataclass, field
 
@@ -36,14 +37,18 @@ class Call:
 class RawResponse:
     """A response that is already encoded, in one or more chunks. `headers` are added to the common ones."""
 
-    body: bytes | Sequence[bytes]
+    body: bytes | Sequence[bytes] | CompressedBody
     type: str = JSON_TYPE
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict)
 
     @property
-    def chunks(self) -> Sequence[bytes]:
+    def chunks(self) -> Iterable[bytes]:
         return (self.body,) if isinstance(self.body, bytes) else self.body
+
+    @property
+    def size(self) -> int:
+        return self.body.size if isinstance(self.body, CompressedBody) else sum(map(len, self.chunks))
 
 
 @dataclass(frozen=True, slots=True)

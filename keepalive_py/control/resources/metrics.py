@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.control.http.caller import Role
+from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, RawResponse, Resource, Response
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 async def metrics(call: Call) -> Response:
-    return RawResponse(await call.host.metrics(), METRICS_TYPE)
+    return RawResponse(await call.host.metrics(servers=call.query["servers"]), METRICS_TYPE)
 
 
 METRICS: Final = tuple(
@@ -22,6 +23,11 @@ METRICS: Final = tuple(
         answer="Prometheus's text format.",
         type=METRICS_TYPE,
         role=Role.READER,
+        query=(
+            Field(
+                name="servers", type="boolean", default=True, doc="Include the rows of single real servers."
+            ),
+        ),
         handler=metrics,
     )
     for path in ("/v1/metrics", "/metrics")

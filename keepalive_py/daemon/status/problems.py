@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
@@ -17,6 +18,8 @@ from keepalive_py.plan.steps import AddService
 from keepalive_py.problem import Problem, Severity, merged
 
 __all__ = ["BalancerProblems"]
+
+MAX_LAG: Final = 1.0  # seconds
 
 
 class BalancerProblems(Component):
@@ -34,6 +37,7 @@ class BalancerProblems(Component):
             yield Problem("table_unknown", what, "", writer.error, remedy, Severity.CRITICAL)
         yield from merged(_refused_steps(list(writer.step_error_log.logged.values())))
         yield from merged(self._checks_without_result())
+        yield from self._late_checks()
         yield from self._configuration()
 
     def _checks_without_result(self) -> Iterator[Problem]:
@@ -50,6 +54,17 @@ class BalancerProblems(Component):
                         evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                         remedy = "correct the check, or mend this node: keepalive-ctl checks"
                         yield Problem("check_cannot_run", what, where, evidence, remedy)
+
+    def _late_checks(self) -> Iterator[Problem]:
+        engine = self._balancer.engine
+        if (lag := engine.lag()) > MAX_LAG:
+            checks, running = len(self._balancer.probes.subscriptions), engine.statistics.in_flight
+            yield Problem(
+                "checks_late",
+                "checks start late, so failures of servers are noticed late",
+                evidence=f"{lag:.1f} s behind; {checks} checks, {running} of them running",
+                remedy="raise delay_loop, use fewer checks by TLS or script, or give the daemon a processor",
+            )
 
     def _configuration(self) -> Iterator[Problem]:
         rejected = self._reloader.rejected

@@ -162,6 +162,24 @@ def virtual_server(service: ServiceState, context: SnapshotContext) -> Json:
     }
 
 
+def measured_service(service: ServiceState, context: SnapshotContext, *, servers: bool) -> Json:
+    """Return the part of `virtual_server` that metrics have."""
+    vs, vs_slots = service.vs, slots_of(service.vs, context)
+    return {
+        "service": vs_name(vs),
+        "quorum_up": service.quorum_up,
+        "quorum": vs.quorum,
+        "alive_weight": service.alive_weight,
+        "suspended": service.suspended,
+        "guards": guards_of(service) if vs.depool_threshold or vs.damping_half_life else None,
+        "sorry_server": sorry_server(service),
+        "counters": service_counters(vs_slots, context),
+        "real_servers": [
+            real_server(service, each, context, vs_slots) for each in service.servers if servers
+        ],
+    }
+
+
 def guards_of(service: ServiceState) -> Json:
     """Return the settings and the state of its guards: see docs/guards.md."""
     vs = service.vs

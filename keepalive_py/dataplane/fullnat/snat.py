@@ -246,8 +246,8 @@ class SnatDataplane:
 
     # ------------------------------------------------------------ the same as in IPVS
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
-        return await self._inner.counters()
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        return await self._inner.counters(servers=servers)
 
     async def timeouts(self) -> LvsTimeouts:
         return await self._inner.timeouts()

@@ -33,10 +33,18 @@ class Statistics:
         self._scan_due = 0.0
         self._scanned: Table = {}
 
-    def read(self, kernel: NamedTable, placed: list[PlacedService]) -> dict[ServiceKey, ServiceCounters]:
+    def read(
+        self, kernel: NamedTable, placed: list[PlacedService], *, servers: bool
+    ) -> dict[ServiceKey, ServiceCounters]:
         table = {each.entry.service.key: each.entry for each in placed}
         totals = _read_totals(kernel, table)
         self._update_rates(totals)
+        if not servers:
+            names = {key: (kind_of(key).name, kind_of(key).encode(key)) for key in table}
+            return {
+                key: ServiceCounters(Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS)), {})
+                for key, name in names.items()
+            }
         self._scan(table)
         return {each.entry.service.key: self._of_service(kernel, each, totals) for each in placed}
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import threading
+import time
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
@@ -30,6 +31,8 @@ from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.switch_interval import short_switch_interval
+
+SWEEP_PAUSE: Final = 4  # times as long as the last reading of all connections took
 
 T = TypeVar("T")
 # The settings of conntrack for the fields of LvsTimeouts.
@@ -159,7 +162,10 @@ class DestinationNat:
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again
             while self._removed or self._added:
+                began = time.monotonic()
                 await self._in_namespace(self._sweep_once)
+                if self._removed or self._added:  # its thread slows the checks down
+                    await asyncio.sleep(SWEEP_PAUSE * (time.monotonic() - began))
 
     def _sweep_once(self) -> None:
         with self._table_lock:
@@ -176,12 +182,12 @@ class DestinationNat:
             with self._table_lock:
                 self.table.prune_counters()
 
-    async def counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         placed = await self._with_table(lambda table: list(table.contents.services.values()))
 
         def read() -> dict[ServiceKey, ServiceCounters]:
             with self._statistics_lock, contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
-                return self._statistics.read(kernel, placed)
+                return self._statistics.read(kernel, placed, servers=servers)
 
         return await self._in_namespace(read) if placed else {}
 

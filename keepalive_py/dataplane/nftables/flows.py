@@ -66,7 +66,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
 
     verdicts: dict[Path, bool] = {}
     stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)
-    for view in sessions.entries():
+    for view in sessions.entries(only_translated=not added):
         flow = conntrack.decode(view, 0, untranslated=True)
         if flow is None or flow.server not in addresses:
             continue

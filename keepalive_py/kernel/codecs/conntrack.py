@@ -32,6 +32,7 @@ SCTP_STATES = (
 )  # fmt: skip
 STATES = {int(Protocol.TCP): TCP_STATES, int(Protocol.SCTP): SCTP_STATES}
 SEEN_REPLY, ASSURED = 1 << 1, 1 << 2  # IPS_... of nf_conntrack_common.h
+_DESTINATION_NAT = 1 << 5
 OFFLOADED = 1 << 14  # to a flowtable
 PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never gets into the table
 
@@ -64,9 +65,11 @@ class Flow(NamedTuple):
     server_port: int
 
 
-def dump_request(family: Family | None, sequence: int) -> bytes:
-    """Encode the request for the table of one address family, or of all."""
-    return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family=family or 0, sequence=sequence)
+def dump_request(family: Family | None, sequence: int, *, only_translated: bool = False) -> bytes:
+    """Encode the request for the table of one address family, or of all. `only_translated` leaves out the
+    connections that keep their destination, such as those of checks; kernels before 5.15 ignore it."""
+    body = struct.pack("=HH", 8, _STATUS) + _DESTINATION_NAT.to_bytes(4) if only_translated else b""
+    return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, body, family=family or 0, sequence=sequence)
 
 
 def decode(raw: memoryview | bytes, start: int, *, untranslated: bool = False) -> Flow | None:

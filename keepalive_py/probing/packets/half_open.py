@@ -25,14 +25,13 @@ from keepalive_py.kernel.raw_tcp import attach, to_port
 from keepalive_py.net import Address, Endpoint, family_of, parse_address
 from keepalive_py.probing.errno_map import LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
-from keepalive_py.probing.sockets import open_socket, sockaddr
+from keepalive_py.probing.sockets import index_of, make_room, open_socket, sockaddr
 from keepalive_py.wire.tcp import ACK, RST, SYN, Segment, encode
 
 __all__ = ["HalfOpenCheck", "HalfOpenSockets"]
 
 MAX_PACKETS: Final = 256  # read for one event
 MAX_PACKET_SIZE: Final = 256
-RECEIVE_BUFFER: Final = 1 << 20
 FIRST_RETRY_DELAY: Final = 1.0  # seconds until the SYN is sent again, doubled each time (as Linux does)
 ANSWER: Final = Struct(">H6xIxB6x")  # source port, acknowledgment, flags
 NEEDS_CAPABILITY: Final = "half_open needs CAP_NET_RAW"
@@ -109,6 +108,9 @@ class HalfOpenSockets:
     def prepare(self, request: SendSyn, on_result: OnResult) -> HalfOpenCheck:
         key = (request.source, request.source.address or local_address(request))
         syn_socket = self._sockets.get(key)
+        if syn_socket is not None and syn_socket.index != index_of(request.source.interface):
+            self._sockets.pop(key).close()
+            syn_socket = None
         if syn_socket is None:
             syn_socket = self._sockets[key] = SynSocket(self._reactor, *key)
         return HalfOpenCheck(syn_socket, request, on_result)
@@ -124,6 +126,7 @@ class SynSocket:
 
     def __init__(self, reactor: Reactor, source: Source, address: Address) -> None:
         self.reactor = reactor
+        self.index = index_of(source.interface)
         self.waiting: dict[int, HalfOpenCheck] = {}  # by sequence number
         bound = Source(address, source.port, source.interface, source.mark)
         family = family_of(address)
@@ -137,7 +140,7 @@ class SynSocket:
             if error.reason is Reason.LOCAL_ERROR:
                 error = LocalProbeError(Reason.LOCAL_ERROR, NEEDS_CAPABILITY)
             raise error from None
-        self.raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER)
+        make_room(self.raw)
         attach(self.raw, to_port(self.source))
         reactor.add(self.raw.fileno(), self)
 

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import os
 import secrets
+import select
 import socket
 import struct
 from collections.abc import Callable
+from errno import EMSGSIZE
 from socket import SocketType
 from typing import Final
 
@@ -20,14 +22,17 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Family, family_of
 from keepalive_py.probing.errno_map import PEER_ERRORS, LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.probing.sockets import IP_RECVERR, open_socket, sockaddr
-from keepalive_py.wire.icmp import Echo, encode_echo, parse_echo, parse_reply, strip_ip_header
+from keepalive_py.probing.sockets import IP_RECVERR, index_of, make_room, open_socket, sockaddr
+from keepalive_py.wire.icmp import HEADER, REPLY, echo_encoder, parse_echo
 from keepalive_py.wire.padding import payload
 
 __all__ = ["PendingEcho", "Pings"]
 
 MAX_PACKETS: Final = 64  # read for one event
 MAX_PACKET_SIZE: Final = 65535
+HEADERS_SIZE: Final = 68  # the longest header of IPv4, and that of ICMP
+# Source quench and redirect: the request was forwarded all the same (RFC 1122 section 3.2.2).
+ADVICE: Final = {Family.INET: (4, 5), Family.INET6: (137,)}
 PROTOCOL: Final = {Family.INET: socket.IPPROTO_ICMP, Family.INET6: socket.IPPROTO_ICMPV6}
 SO_EE_ORIGIN_LOCAL: Final = 1  # linux/errqueue.h
 EXTENDED_ERROR: Final = struct.Struct("=IBBBxII")  # struct sock_extended_err of linux/errqueue.h
@@ -38,21 +43,25 @@ OnResult = Callable[[float | ProbeFailed], None]
 
 
 class PendingEcho:
-    """A request that waits for its reply."""
+    """The request to one target, made once and sent for each run. `on_result` gets the round-trip time in
+    seconds, or the failure. With an interface it is not `is_valid` for another run: its index may change."""
 
-    __slots__ = ("address", "echo_socket", "on_result", "sent_at", "sequence")
+    __slots__ = ("_socket", "address", "is_valid", "on_result", "payload_size", "sent_at", "sequence")
 
-    def __init__(
-        self, echo_socket: EchoSocket, sequence: int, address: str, sent_at: float, on_result: OnResult
-    ) -> None:
-        self.echo_socket = echo_socket
-        self.sequence = sequence
-        self.address = address
-        self.sent_at = sent_at
+    def __init__(self, echo_socket: EchoSocket, request: Ping, on_result: OnResult) -> None:
+        self._socket = echo_socket
+        self.address = sockaddr(Endpoint(request.target, 0), request.source.interface)
+        self.is_valid = request.source.interface is None
         self.on_result = on_result
+        self.payload_size = request.payload_size
+        self.sequence = 0
+        self.sent_at = 0.0
+
+    def start(self) -> None:
+        self._socket.send(self)
 
     def cancel(self) -> None:
-        self.echo_socket.pending.pop(self.sequence, None)
+        self._socket.pending.pop(self.sequence, None)
 
 
 class Pings:
@@ -62,13 +71,13 @@ class Pings:
         self._reactor = reactor
         self._sockets: dict[tuple[Family, Source], EchoSocket] = {}
 
-    def send(self, request: Ping, on_result: OnResult) -> PendingEcho:
-        """Send one request. `on_result` gets the round-trip time in seconds, or the failure."""
+    def prepare(self, request: Ping, on_result: OnResult) -> PendingEcho:
         key = (family_of(request.target), request.source)
-        echo_socket = self._sockets.get(key)
-        if echo_socket is None:
-            echo_socket = self._sockets[key] = EchoSocket(self._reactor, *key)
-        return echo_socket.send(request, on_result)
+        if key in self._sockets and self._sockets[key].index != index_of(request.source.interface):
+            self._sockets.pop(key).close()
+        if key not in self._sockets:
+            self._sockets[key] = EchoSocket(self._reactor, *key)
+        return PendingEcho(self._sockets[key], request, on_result)
 
     def close(self) -> None:
         for echo_socket in self._sockets.values():
@@ -82,22 +91,27 @@ class EchoSocket:
     def __init__(self, reactor: Reactor, family: Family, source: Source) -> None:
         self._reactor = reactor
         self._family = family
-        self._interface = source.interface
+        self.index = index_of(source.interface)
         self._socket, self._is_raw = _open(family, source)
         self._identifier = secrets.randbelow(0xFFFF) + 1  # replaced by the kernel if the socket is not raw
         self._sequence = 0
+        self._has_ip_header = self._is_raw and family is Family.INET
+        self._reply = REPLY[family]
+        self._encoders: dict[int, Callable[[int], bytes]] = {}  # by the size of the payload
         self.pending: dict[int, PendingEcho] = {}
         self._socket.setsockopt(*IP_RECVERR[family], 1)
+        make_room(self._socket)
         reactor.add(self._socket.fileno(), self)
 
     def close(self) -> None:
         self._reactor.remove(self._socket.fileno())
         self._socket.close()
 
-    def send(self, request: Ping, on_result: OnResult) -> PendingEcho:
-        sequence = self._next_sequence()
-        packet = encode_echo(self._family, Echo(self._identifier, sequence, payload(request.payload_size)))
-        address = sockaddr(Endpoint(request.target, 0), self._interface)
+    def send(self, echo: PendingEcho) -> None:
+        sequence, size = self._next_sequence(), echo.payload_size
+        if size not in self._encoders:
+            self._encoders[size] = echo_encoder(self._family, self._identifier, payload(size))
+        packet, address = self._encoders[size](sequence), echo.address
         try:
             self._socket.sendto(packet, address)
         except OSError:
@@ -107,9 +121,8 @@ class EchoSocket:
                 self._socket.sendto(packet, address)
             except OSError as error:
                 raise classify_errno(error.errno or 0, "ping") from None
-        echo = PendingEcho(self, sequence, address[0], self._reactor.clock(), on_result)
+        echo.sequence, echo.sent_at = sequence, self._reactor.clock()
         self.pending[sequence] = echo
-        return echo
 
     def _next_sequence(self) -> int:
         for _ in range(0x10000):
@@ -119,10 +132,11 @@ class EchoSocket:
         raise LocalProbeError(Reason.LOCAL_ERROR, "ping: all 65535 sequence numbers are in use")
 
     def on_ready(self, events: int) -> None:
-        self._read_errors()
+        if events & select.EPOLLERR:
+            self._read_errors()
         for _ in range(MAX_PACKETS):
             try:
-                packet, address = self._socket.recvfrom(MAX_PACKET_SIZE)
+                packet, address = self._socket.recvfrom(HEADERS_SIZE)
             except BlockingIOError:
                 return
             except OSError:
@@ -130,14 +144,15 @@ class EchoSocket:
             self._on_reply(packet, address[0])
 
     def _on_reply(self, packet: bytes, address: str) -> None:
-        if self._is_raw and self._family is Family.INET:
-            packet = strip_ip_header(packet)
-        reply = parse_reply(self._family, packet)
-        if reply is None or (self._is_raw and reply.identifier != self._identifier):
+        start = (packet[0] & 0x0F) * 4 if self._has_ip_header else 0
+        if len(packet) < start + HEADER.size:
             return
-        request = self.pending.get(reply.sequence)
-        if request is not None and request.address == address.partition("%")[0]:
-            del self.pending[reply.sequence]
+        kind, code, _checksum, identifier, sequence = HEADER.unpack_from(packet, start)
+        if kind != self._reply or code or (self._is_raw and identifier != self._identifier):
+            return
+        request = self.pending.get(sequence)
+        if request is not None and request.address[0] == address.partition("%")[0]:
+            del self.pending[sequence]
             request.on_result(self._reactor.clock() - request.sent_at)
 
     def _read_errors(self) -> None:
@@ -153,9 +168,14 @@ class EchoSocket:
                     self._on_icmp_error(packet, content)
 
     def _on_icmp_error(self, packet: bytes, content: bytes) -> None:
-        number, origin, *_ = EXTENDED_ERROR.unpack_from(content)
+        number, origin, kind, *_ = EXTENDED_ERROR.unpack_from(content)
         quoted = parse_echo(self._family, packet)
-        if quoted is None or origin == SO_EE_ORIGIN_LOCAL:
+        if (
+            quoted is None
+            or origin == SO_EE_ORIGIN_LOCAL
+            or kind in ADVICE[self._family]
+            or number == EMSGSIZE
+        ):
             return
         if self._is_raw and quoted.identifier != self._identifier:
             return

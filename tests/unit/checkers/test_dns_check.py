@@ -8,16 +8,16 @@ from ipaddress import ip_address
 
 import pytest
 from conversing import converse
-from dns_server import decode_query, encode_header
+from dns_server import Header, decode_query, encode_header
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keepalive_py.checkers.dns import DnsCheck, check_name, dns_check
+from keepalive_py.checkers.dns import DnsCheck, check_name, dns_check, prepare
 from keepalive_py.checkers.operations import OpenDatagram, Probe, ProbeFailed, Receive, Send
 from keepalive_py.config.schema.declarations import BadValue
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint
-from keepalive_py.wire.dns import Header, Rcode, RecordType
+from keepalive_py.wire.dns import Rcode, RecordType
 
 TARGET = Endpoint(ip_address("2001:db8::53"), 53)
 CHECK = DnsCheck(target=TARGET, connect_timeout=2.0)
@@ -46,27 +46,27 @@ def answer(identifier: int, rcode: int = 0, *, response: bool = True, truncated:
 
 
 def test_the_root_is_asked_for_its_soa_by_default() -> None:
-    _, sent = asked(dns_check(CHECK))
+    _, sent = asked(dns_check(CHECK, prepare(CHECK)))
     query = decode_query(sent.data)
     assert (query.name, query.type) == (".", RecordType.SOA)
 
 
 def test_what_is_configured_is_asked() -> None:
     check = DnsCheck(target=TARGET, connect_timeout=2.0, name="www.example.org", type=RecordType.AAAA)
-    query = decode_query(asked(dns_check(check))[1].data)
+    query = decode_query(asked(dns_check(check, prepare(check)))[1].data)
     assert (query.name, query.type) == ("www.example.org.", RecordType.AAAA)
 
 
 @pytest.mark.parametrize("truncated", [False, True])
 def test_noerror_is_success_even_without_data(truncated: bool) -> None:
-    probe = dns_check(CHECK)
+    probe = dns_check(CHECK, prepare(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, answer(identifier, truncated=truncated)) == PASSED
 
 
 @pytest.mark.parametrize("rcode", [Rcode.FORMERR, Rcode.SERVFAIL, Rcode.NXDOMAIN, Rcode.REFUSED, 15])
 def test_an_error_code_is_a_failure_at_once(rcode: int) -> None:
-    probe = dns_check(CHECK)
+    probe = dns_check(CHECK, prepare(CHECK))
     identifier, _ = asked(probe)
     failed = Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {rcode})")
     assert verdict_after(probe, answer(identifier, rcode)) == failed
@@ -74,14 +74,14 @@ def test_an_error_code_is_a_failure_at_once(rcode: int) -> None:
 
 @given(st.binary(max_size=11))
 def test_short_packets_are_passed_over(packet: bytes) -> None:
-    probe = dns_check(CHECK)
+    probe = dns_check(CHECK, prepare(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, packet) is None
     assert verdict_after(probe, answer(identifier)) == PASSED
 
 
 def test_other_identifiers_and_queries_are_passed_over() -> None:
-    probe = dns_check(CHECK)
+    probe = dns_check(CHECK, prepare(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, answer(identifier ^ 1, Rcode.REFUSED)) is None
     assert verdict_after(probe, answer(identifier, response=False)) is None
@@ -89,7 +89,7 @@ def test_other_identifiers_and_queries_are_passed_over() -> None:
 
 
 def test_identifiers_differ_from_one_query_to_the_next() -> None:
-    assert len({asked(dns_check(CHECK))[0] for _ in range(20)}) > 10
+    assert len({asked(dns_check(CHECK, prepare(CHECK)))[0] for _ in range(20)}) > 10
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_identifiers_differ_from_one_query_to_the_next() -> None:
     ],
 )
 def test_trouble_is_told_in_the_words_of_keepalived(answers: list[object], detail: str) -> None:
-    _, verdict = converse(dns_check(CHECK), *answers)
+    _, verdict = converse(dns_check(CHECK, prepare(CHECK)), *answers)
     assert isinstance(verdict, Failed)
     assert verdict.detail == detail
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import hashlib
 from typing import Any
+from unittest import mock
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from keepalive_py.checkers.operations import Calculate, Connect, ProbeFailed, Receive
+from keepalive_py.checkers.operations import Calculate, Connect, ProbeFailed, Receive, Warn
+from keepalive_py.checkers.web.body import INLINE_BODY_LENGTH, WINDOW
 from keepalive_py.checkers.web.http import (
     CHECKER,
-    INLINE_BODY_LENGTH,
-    MAX_BODY_LENGTH,
     HttpGet,
     Sequence,
     Url,
@@ -196,13 +198,72 @@ def test_a_pattern_that_cannot_be_used_always_fails(no_match: bool) -> None:
     assert found.reason is Reason.REGEX
 
 
-def test_no_more_than_the_limit_is_kept_for_the_regex() -> None:
-    config = check(Url(path="/", regex="END"))
+def answered(config, *pieces):
+    """Return the verdict about a response in these pieces. Calculations are performed."""
+    probe, feed = http_get(config, sequence(config)), iter((*pieces, b""))
+    wish = next(probe)
+    try:
+        while True:
+            is_read, is_search = isinstance(wish, Receive), isinstance(wish, Calculate)
+            wish = probe.send(next(feed) if is_read else wish.function() if is_search else None)
+    except StopIteration as end:
+        return end.value
 
-    within = verdict(config, OK, b"x" * (MAX_BODY_LENGTH - 3), b"END", b"")
-    beyond = verdict(config, OK, b"x" * (MAX_BODY_LENGTH - 2), b"END", b"")
-    assert isinstance(within, Passed)
-    assert isinstance(beyond, Failed)
+
+@pytest.mark.parametrize("before", [WINDOW - 3, WINDOW - 2, WINDOW, 3 * WINDOW])
+def test_the_regex_searches_the_whole_body(before):
+    body = b"x" * before + b"END"
+    pieces = [body[start : start + 65536] for start in range(0, len(body), 65536)]
+
+    assert isinstance(answered(check(Url(path="/", regex="END")), OK, *pieces), Passed)
+    assert isinstance(answered(check(Url(path="/", regex="END", regex_no_match=True)), OK, *pieces), Failed)
+
+
+def test_a_match_that_cannot_be_kept_is_a_failure_that_says_so():
+    config = check(Url(path="/", regex="^a++b", regex_no_match=True))
+
+    with mock.patch("keepalive_py.checkers.web.body.MAX_MATCH_LENGTH", WINDOW):
+        found = answered(config, OK, b"a" * (WINDOW + 1))
+
+    assert found == Failed(Reason.REGEX, "a match would be longer than 1 MB")
+
+
+@given(
+    st.sampled_from(
+        ["ab", "^a", "b$", r"\bab\b", "a.*b", "(?<=a)b", "a(?!b)", "a+\n+b", "é+b", "(?<!a)b", "a{3}"]
+    ),
+    st.sets(st.sampled_from(["multiline", "dotall", "firstline", "utf"])),
+    st.lists(st.text("ab é\n", min_size=1, max_size=5), max_size=8),
+    st.integers(0, 9),
+    st.none() | st.integers(9, 20),
+)
+def test_windows_give_the_verdict_of_one_search(pattern, options, texts, first, last):
+    url = Url(
+        path="/",
+        regex=pattern,
+        regex_options=frozenset(options),
+        regex_min_offset=first,
+        regex_max_offset=last,
+    )
+    body = "".join(texts).encode()
+    whole = answered(check(url), OK + body)
+    with mock.patch.multiple("keepalive_py.checkers.web.body", WINDOW=2, CONTEXT=4):
+        assert answered(check(url), OK, *(body[at : at + 3] for at in range(0, len(body), 3))) == whole
+
+
+def test_interim_responses_and_large_headers_are_no_failure():
+    hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n"
+    final = b"HTTP/1.1 200 OK\r\nSet-Cookie: " + b"a" * 60_000 + b"\r\n\r\n"
+
+    assert isinstance(answered(check(), hints, hints + final), Passed)
+    assert "more than 256 kB" in answered(check(), final[:-2] * 5).detail
+
+
+def test_a_body_that_is_cut_off_passes_with_a_warning():
+    wishes, found = run(check(), b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nbody", b"")
+
+    assert wishes[-1] == Warn(TARGET, "/ lacks 6 of its 10 bytes")
+    assert isinstance(found, Passed)
 
 
 def test_a_search_that_times_out_again_is_a_failure() -> None:

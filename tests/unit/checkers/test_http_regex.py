@@ -10,7 +10,7 @@ from keepalive_py.checkers.web.regex import OPTIONS, TooSlow, UnusablePattern, c
 
 
 def matches(pattern: str, body: bytes, *options: str, least: int = 0, most: int | None = None) -> bool:
-    return compile_pattern(pattern, frozenset(options)).matches(body, least, most, 1.0)
+    return compile_pattern(pattern, frozenset(options)).search(body, least, most, 1.0)
 
 
 @pytest.mark.parametrize(
@@ -91,9 +91,9 @@ def test_a_search_that_times_out_leaves_the_pattern_as_it_was() -> None:
     pattern = compile_pattern(ENDLESS, frozenset())
     for _ in range(20):
         with pytest.raises(TooSlow):
-            pattern.matches(b"a" * 40 + b"b", 0, None, 0.001)
+            pattern.search(b"a" * 40 + b"b", 0, None, 0.001)
 
-    assert pattern.matches(b"a" * 15 + b"b" + b"a" * 15, 0, None, 1.0)
+    assert pattern.search(b"a" * 15 + b"b" + b"a" * 15, 0, None, 1.0)
 
 
 @given(st.text(max_size=30), st.sets(st.sampled_from(sorted(OPTIONS))), st.binary(max_size=20))
@@ -102,4 +102,4 @@ def test_any_text_is_a_pattern_or_is_refused(pattern: str, options: set[str], bo
         compiled = compile_pattern(pattern, frozenset(options))
     except UnusablePattern:
         return
-    assert compiled.matches(body, 0, None, 1.0) in (True, False)
+    assert compiled.search(body, 0, None, 1.0) in (True, False)

@@ -6,7 +6,7 @@ import pytest
 from conversing import converse
 from strategies import loaded
 
-from keepalive_py.checkers.operations import Connect, ProbeFailed, Receive, Send
+from keepalive_py.checkers.operations import REMAINING, Connect, ProbeFailed, Receive, Send
 from keepalive_py.checkers.redis import CHECKER, RedisCheck, redis_check
 from keepalive_py.config.secret import HIDDEN, Secret
 from keepalive_py.config.tools.writer import write
@@ -26,7 +26,7 @@ def test_ping_and_pong() -> None:
         Connect(TARGET, 2.0),
         Send(b"*1\r\n$4\r\nPING\r\n", 2.0),
         Receive(512, 2.0),
-        Receive(512, 2.0),
+        Receive(512, REMAINING),
     ]
     assert verdict == PASSED
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.response_cache import ResponseCache
 from keepalive_py.control.http.unix_socket import ControlSocket
 
@@ -42,8 +43,8 @@ class FakeHost:
     async def delete_override(self, wanted: Mapping[str, Any], by: str) -> dict[str, Any]:
         return {"wanted": dict(wanted), "by": by}
 
-    async def metrics(self) -> list[bytes]:
-        return []
+    async def metrics(self, servers=True):
+        return CompressedBody()
 
     async def refresh(self):
         pass

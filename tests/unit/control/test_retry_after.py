@@ -23,6 +23,6 @@ async def test_it_waits_unless_the_events_would_be_too_old(header, pauses, lost,
     session.post.return_value.__aenter__.side_effect = replies
     monkeypatch.setattr(webhooks, "body_of", lambda *_: b"")
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    hook = mock.Mock(block=SimpleNamespace(retry=60, url=SimpleNamespace(text="")))
+    hook = mock.Mock(post=webhooks.post, block=SimpleNamespace(retry=60, url=SimpleNamespace(text="")))
     await webhooks.Hook.deliver(hook, session, [None])
     assert ([call.args[0] for call in sleep.call_args_list], hook.lose.call_count) == (pauses, lost)

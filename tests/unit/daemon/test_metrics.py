@@ -139,3 +139,22 @@ async def test_guards_and_drift(start: Start) -> None:
     assert key("service_servers_kept_despite_failure", service="[10.0.0.2]:tcp:80") not in found
     assert found[key("drift_total", reason="service-missing")] == 2
     assert found[key("ipvs_foreign_services")] == 1
+
+
+async def test_the_rows_of_single_servers_can_be_left_out(start):
+    rig = await start(virtual_server(A, B))
+    everything = await measured(rig)
+
+    found = samples(b"".join(await rig.runtime.backend.metrics(servers=False)))
+
+    assert set(found) == {each for each in everything if "server" not in dict(each[1])}
+    assert len(found) < len(everything)
+
+
+async def test_late_checks_are_a_problem(start, monkeypatch):
+    rig = await start(virtual_server(A))
+    assert not [each for each in await measured(rig) if ("kind", "checks_late") in each[1]]
+
+    monkeypatch.setattr(rig.balancer.engine, "lag", lambda: 12.0)
+
+    assert [each for each in await measured(rig) if ("kind", "checks_late") in each[1]]

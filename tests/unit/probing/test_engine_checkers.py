@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from dns_server import decode_query, encode_header
+from dns_server import Header, decode_query, encode_header
 
 from keepalive_py.checkers.dns import DnsCheck
 from keepalive_py.checkers.ping import PingCheck
@@ -18,7 +18,7 @@ from keepalive_py.checkers.smtp import SmtpCheck
 from keepalive_py.checkers.udp import UdpCheck
 from keepalive_py.health.verdict import PASSED, Failed, Reason
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.wire.dns import Header, Rcode
+from keepalive_py.wire.dns import Rcode
 
 
 def at(port: int, address: str = "127.0.0.1") -> Endpoint:

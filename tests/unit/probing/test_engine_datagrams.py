@@ -19,8 +19,7 @@ from keepalive_py.health.verdict import Failed, Passed, Reason
 from keepalive_py.kernel.namespaces import run_in_new
 from keepalive_py.net import Endpoint, Family, parse_address
 from keepalive_py.probing.packets import pings
-from keepalive_py.wire.icmp import Echo as IcmpEcho
-from keepalive_py.wire.icmp import encode_echo
+from keepalive_py.wire.icmp import echo_encoder
 
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1  # linux/sockios.h, linux/if.h
 
@@ -147,13 +146,32 @@ async def test_what_cannot_be_sent_fails_at_once(real: Any) -> None:
     assert verdict.reason is Reason.UNREACHABLE
 
 
+def send(sockets, request, on_result):
+    echo = sockets.prepare(request, on_result)
+    echo.start()
+    return echo
+
+
+@pytest.mark.usefixtures("icmp")
+@pytest.mark.parametrize(("number", "kind"), [(errno.EREMOTEIO, 5), (0, 4), (errno.EMSGSIZE, 3)])
+async def test_advice_of_a_router_leaves_the_request_pending(real, number, kind):
+    outcomes = []
+    echo = send(real.engine.pings, Ping(parse_address("127.0.0.1"), 1.0), outcomes.append)
+    quoted = echo_encoder(Family.INET, echo._socket._identifier, b"")(echo.sequence)
+
+    echo._socket._on_icmp_error(quoted, pings.EXTENDED_ERROR.pack(number, 2, kind, 1, 0, 0))
+
+    assert outcomes == []
+    assert echo.sequence in echo._socket.pending
+
+
 @pytest.mark.usefixtures("icmp")
 async def test_an_icmp_error_finds_its_request(real: Any) -> None:
     outcomes: list[Any] = []
     wish = Ping(parse_address("127.0.0.1"), 1.0)
-    echoing = real.engine.pings.send(wish, outcomes.append)
-    via = echoing.echo_socket
-    quoted = encode_echo(Family.INET, IcmpEcho(via._identifier, echoing.sequence, b""))
+    echoing = send(real.engine.pings, wish, outcomes.append)
+    via = echoing._socket
+    quoted = echo_encoder(Family.INET, via._identifier, b"")(echoing.sequence)
     origin_icmp = pings.EXTENDED_ERROR.pack(errno.EHOSTUNREACH, 2, 3, 1, 0, 0)
 
     via._on_icmp_error(quoted, origin_icmp)
@@ -175,8 +193,8 @@ async def test_a_source_address_has_a_socket_of_its_own(real: Any) -> None:
 async def test_a_reply_from_elsewhere_is_not_taken(real: Any) -> None:
     """One sequence number, two addresses: only the asked one may answer."""
     outcomes: list[Any] = []
-    echoing = real.engine.pings.send(Ping(parse_address("127.0.0.2"), 1.0, source=Source()), outcomes.append)
-    via = echoing.echo_socket
+    echoing = send(real.engine.pings, Ping(parse_address("127.0.0.2"), 1.0, source=Source()), outcomes.append)
+    via = echoing._socket
     reply = bytes([0, 0, 0, 0]) + via._identifier.to_bytes(2, "big") + echoing.sequence.to_bytes(2, "big")
     if via._is_raw:
         reply = bytes([0x45]) + bytes(19) + reply
@@ -191,11 +209,11 @@ async def test_a_reply_from_elsewhere_is_not_taken(real: Any) -> None:
 async def test_sequence_numbers_in_use_are_passed_over(real: Any) -> None:
     via = real.engine.pings
     wish = Ping(parse_address("127.0.0.1"), 1.0)
-    first = via.send(wish, lambda _: None)
-    first.echo_socket._sequence = first.sequence - 1
+    first = send(via, wish, lambda _: None)
+    first._socket._sequence = first.sequence - 1
 
-    second = via.send(wish, lambda _: None)
+    second = send(via, wish, lambda _: None)
 
     assert second.sequence == first.sequence + 1
-    assert second.echo_socket is first.echo_socket
-    assert second.echo_socket._family is Family.INET
+    assert second._socket is first._socket
+    assert second._socket._family is Family.INET

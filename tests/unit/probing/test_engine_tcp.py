@@ -19,7 +19,7 @@ from keepalive_py.checkers.operations import Connect, Probe, Receive, Send, Sour
 from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.probing import errno_map, probe
+from keepalive_py.probing import connect_run, errno_map, probe
 from keepalive_py.probing.errno_map import PEER_ERRORS, LocalProbeError, classify_errno
 
 LOOPBACK = parse_address("127.0.0.1")
@@ -87,7 +87,8 @@ async def test_a_full_backlog_is_a_timeout(real: Any) -> None:
 async def test_where_our_own_kernel_drops_the_first_packet_nothing_is_known(
     real: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(probe, "is_conntrack_full", lambda: True)
+    for module in (probe, connect_run):
+        monkeypatch.setattr(module, "is_conntrack_full", lambda: True)
     verdict = await asked_in_vain(real)
 
     assert verdict == Unknown(Reason.LOCAL_ERROR, errno_map.CONNTRACK_FULL)
@@ -96,7 +97,8 @@ async def test_where_our_own_kernel_drops_the_first_packet_nothing_is_known(
 async def test_a_full_conntrack_makes_nothing_of_a_refusal(
     real: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(probe, "is_conntrack_full", lambda: True)
+    for module in (probe, connect_run):
+        monkeypatch.setattr(module, "is_conntrack_full", lambda: True)
     assert await real.ask(TcpCheck(target=at(closed_port()))) == Failed(Reason.REFUSED, "Connection refused")
 
 

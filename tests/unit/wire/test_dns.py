@@ -5,18 +5,17 @@ from __future__ import annotations
 import contextlib
 
 import pytest
-from dns_server import decode_query, encode_header
+from dns_server import Header, decode_query, encode_header
 from hypothesis import given
 from hypothesis import strategies as st
 
 from keepalive_py.errors import WireError
 from keepalive_py.wire.dns import (
-    Header,
     Query,
     Rcode,
     RecordType,
     encode_query,
-    parse_header,
+    response_code,
 )
 
 U16 = st.integers(0, 0xFFFF)
@@ -35,12 +34,15 @@ def test_a_query_reads_back(query: Query) -> None:
 
 @given(HEADERS)
 def test_a_header_reads_back(header: Header) -> None:
-    assert parse_header(encode_header(header)) == header
+    message, identifier = encode_header(header), header.identifier.to_bytes(2)
+
+    assert response_code(message, identifier) == (header.rcode if header.is_response else None)
+    assert response_code(message, (header.identifier ^ 1).to_bytes(2)) is None
 
 
 @given(st.binary(max_size=80))
 def test_any_bytes_are_a_header_or_none(message: bytes) -> None:
-    assert (parse_header(message) is None) == (len(message) < 12)
+    assert (response_code(message, message[:2]) is None) == (len(message) < 12 or message[2] < 0x80)
 
 
 @given(st.binary(max_size=80))
@@ -68,4 +70,4 @@ def test_invalid_names_are_refused(name: str) -> None:
 
 def test_a_real_nxdomain_answer() -> None:
     answer = bytes.fromhex("1d2a8183000100000001000003666f6f0000010001")
-    assert parse_header(answer) == Header(0x1D2A, is_response=True, rcode=Rcode.NXDOMAIN)
+    assert response_code(answer, b"\x1d\x2a") == Rcode.NXDOMAIN

@@ -73,7 +73,7 @@ def test_nothing_at_all_is_empty() -> None:
     assert (reader.empty, reader.complete, reader.status) == (True, True, None)
 
 
-@pytest.mark.parametrize(("size", "status"), [(4093, 200), (4094, 200), (4095, None)])
+@pytest.mark.parametrize(("size", "status"), [(4095, 200), (262144, 200), (262145, None)])
 def test_headers_have_a_limit(size: int, status: int | None) -> None:
     start, end = b"HTTP/1.0 200 OK\r\nA: ", b"\r\n\r\n"
     reader, _, _ = read(start + b"x" * (size - len(start) - len(end)) + end)
@@ -109,7 +109,7 @@ def test_a_length_that_makes_no_sense_is_not_used(lengths: bytes) -> None:
     assert (body, reader.complete) == (b"body and more", False)
 
 
-@pytest.mark.parametrize("status", [b"204 No Content", b"304 Not Modified", b"100 Continue"])
+@pytest.mark.parametrize("status", [b"204 No Content", b"304 Not Modified", b"101 Switching Protocols"])
 def test_some_answers_have_no_body(status: bytes) -> None:
     reader, body, _ = read(b"HTTP/1.1 " + status + b"\r\nContent-Length: 9\r\n\r\n")
 

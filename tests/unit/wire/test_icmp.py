@@ -12,15 +12,17 @@ from keepalive_py.wire.icmp import (
     REPLY,
     Echo,
     checksum,
-    encode_echo,
+    echo_encoder,
     parse_echo,
-    parse_reply,
-    strip_ip_header,
 )
 
 U16 = st.integers(0, 0xFFFF)
 ECHOES = st.builds(Echo, identifier=U16, sequence=U16, payload=st.binary(max_size=200))
 FAMILIES = st.sampled_from(Family)
+
+
+def encode_echo(family, echo):
+    return echo_encoder(family, echo.identifier, echo.payload)(echo.sequence)
 
 
 @given(FAMILIES, ECHOES)
@@ -33,15 +35,9 @@ def test_the_checksum_of_a_whole_v4_message_is_zero(echo: Echo) -> None:
     assert checksum(encode_echo(Family.INET, echo)) == 0
 
 
-@given(FAMILIES, ECHOES)
-def test_our_own_request_is_not_taken_for_a_reply(family: Family, echo: Echo) -> None:
-    assert parse_reply(family, encode_echo(family, echo)) is None
-
-
 @given(FAMILIES, st.binary(max_size=64))
 def test_any_bytes_parse_without_an_exception(family: Family, packet: bytes) -> None:
-    parse_reply(family, packet)
-    parse_reply(family, strip_ip_header(packet))
+    assert isinstance(parse_echo(family, packet), Echo | None)
 
 
 def test_a_v4_request_byte_by_byte() -> None:
@@ -50,17 +46,5 @@ def test_a_v4_request_byte_by_byte() -> None:
 
 
 @pytest.mark.parametrize("family", list(Family))
-def test_replies_are_recognized_by_type_and_code(family: Family) -> None:
-    reply = HEADER.pack(REPLY[family], 0, 0, 7, 9) + b"payload"
-    assert parse_reply(family, reply) == Echo(7, 9, b"payload")
-    assert parse_reply(family, HEADER.pack(REPLY[family], 1, 0, 7, 9)) is None
-
-
-def test_the_ip_header_of_a_raw_socket_may_have_options() -> None:
-    assert strip_ip_header(b"\x45" + bytes(19) + b"icmp") == b"icmp"
-    assert strip_ip_header(b"\x46" + bytes(23) + b"icmp") == b"icmp"
-
-
-def test_packets_other_than_ipv4_have_no_message() -> None:
-    assert strip_ip_header(b"\x60" + bytes(50)) == b""
-    assert strip_ip_header(b"\x45") == b""
+def test_a_reply_is_not_taken_for_a_request(family: Family) -> None:
+    assert parse_echo(family, HEADER.pack(REPLY[family], 0, 0, 7, 9) + b"payload") is None

@@ -1,0 +1,102 @@
+"""The body of a response: its digest, and the search for a pattern in it, one window at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from keepalive_py.checkers.operations import Calculate, Operation
+from keepalive_py.checkers.web.regex import TooSlow, UnusablePattern, compile_pattern
+from keepalive_py.health.verdict import Failed, Reason, Unknown
+
+if TYPE_CHECKING:
+    from keepalive_py.checkers.web.http import Sequence, Url
+
+WINDOW: Final = 1 << 20  # bytes of a body that are searched before more is read
+CONTEXT: Final = 4096  # bytes that stay in front of the next search, for assertions that look behind
+MAX_MATCH_LENGTH: Final = 16 << 20  # bytes
+# Short searches run in the event loop, others in the thread for calculations. Only small bodies count as
+# short: `regex` checks its timeout so rarely that on larger ones 1 ms can become 100 ms.
+INLINE_BODY_LENGTH: Final = 32768  # bytes
+INLINE_SEARCH_TIMEOUT: Final = 0.001  # seconds of CPU time
+SEARCH_TIMEOUT: Final = 0.25  # seconds of CPU time in the thread
+MAX_SEARCH_TIMEOUTS: Final = 2  # in a row; a single one may be caused by the load of this host
+
+
+class Body:
+    """The parts of a response body that the criteria of a url need.
+
+    `kept` is the part that the regex has yet to search, from offset `first` to `last` in it. It is None when
+    the search has ended; `failure` is its result then."""
+
+    __slots__ = ("_limit", "digest", "failure", "first", "kept", "last", "url")
+
+    def __init__(self, url: Url) -> None:
+        self.url = url
+        self.digest: Any = None
+        if url.digest is not None:
+            import hashlib  # not needed to read a configuration
+
+            self.digest = hashlib.md5(usedforsecurity=False)
+        self.kept = None if url.regex is None else bytearray()
+        self.first, self.last = url.regex_min_offset, url.regex_max_offset
+        self.failure: Failed | Unknown | None = None
+        self._limit = WINDOW
+
+    def take(self, piece: bytes) -> bool:
+        """Return whether to search before more is read."""
+        if self.digest is not None:
+            self.digest.update(piece)
+        if self.kept is None:
+            return False
+        self.kept += piece
+        return len(self.kept) >= self._limit
+
+    def continue_at(self, offset: int) -> None:
+        assert self.kept is not None
+        dropped = max(0, min(offset, len(self.kept)) - CONTEXT)
+        del self.kept[:dropped]
+        self.first, self.last = offset - dropped, None if self.last is None else self.last - dropped
+        self._limit = len(self.kept) + WINDOW
+        if len(self.kept) > MAX_MATCH_LENGTH:
+            self.end(Failed(Reason.REGEX, f"a match would be longer than {MAX_MATCH_LENGTH >> 20} MB"))
+
+    def end(self, failure: Failed | Unknown | None) -> None:
+        self.kept, self.failure = None, failure
+
+
+def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
+    """Search what is kept of the body. The time limit is for each search, so one server's response cannot use
+    up the time of others."""
+    url = body.url
+    if body.kept is None or url.regex is None:
+        return None
+    try:
+        pattern = compile_pattern(url.regex, url.regex_options)
+    except UnusablePattern as error:
+        return body.end(Failed(Reason.REGEX, f"the pattern cannot be used: {error}"))
+    run = partial(pattern.search, bytes(body.kept), body.first, body.last, is_whole=is_whole)
+    found: bool | int | None = None
+    if len(body.kept) <= INLINE_BODY_LENGTH and not memory.timeouts:
+        with suppress(TooSlow):
+            found = run(INLINE_SEARCH_TIMEOUT)
+    if found is None:
+        try:
+            found = yield Calculate(partial(run, SEARCH_TIMEOUT), penalty=memory.timeouts)
+        except TooSlow:
+            return body.end(_timed_out(memory))
+    if not isinstance(found, bool):
+        return body.continue_at(found)
+    memory.timeouts = 0
+    text = "the pattern was found" if found else "the pattern was not found"
+    return body.end(Failed(Reason.REGEX, text) if found is url.regex_no_match else None)
+
+
+def _timed_out(memory: Sequence) -> Failed | Unknown:
+    memory.timeouts += 1
+    detail = f"the search for the pattern took longer than {SEARCH_TIMEOUT:g} s"
+    if memory.timeouts < MAX_SEARCH_TIMEOUTS:
+        return Unknown(Reason.LOCAL_ERROR, detail)
+    return Failed(Reason.REGEX_TIMEOUT, detail)
