@@ -19,7 +19,7 @@ import enum
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from keepalive_py.config.model import CheckConfig
+from keepalive_py.config.model import CheckConfig, NetworkCheckConfig
 from keepalive_py.health.history import History
 from keepalive_py.health.verdict import Failed, Passed, Verdict
 
@@ -222,6 +222,11 @@ class CheckerState:
             rising = not self.up and self.successes + 1 < self.config.rise
             return CheckInput.RISING if rising else CheckInput.PASSED
         return CheckInput.FAILED if self.failures < self.config.retry else CheckInput.DECIDED
+
+
+def target_of(config: CheckConfig) -> str:
+    """Return the address and port that a check asks, or ""."""
+    return str(config.target) if isinstance(config, NetworkCheckConfig) else ""
 
 
 def behaviour_of(config: CheckConfig) -> CheckBehaviour:

@@ -15,16 +15,8 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple, TypeVar
 
-from keepalive_py.config.model import (
-    CheckConfig,
-    Config,
-    GroupMember,
-    NetworkCheckConfig,
-    RealServer,
-    SorryServer,
-    VirtualServer,
-)
-from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.config.model import Config, GroupMember, RealServer, SorryServer, VirtualServer
+from keepalive_py.health.checker_state import CheckerState, target_of
 from keepalive_py.health.events import (
     Event,
     GroupMemberAdded,
@@ -245,23 +237,19 @@ def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     one that replaces a failing check of the same address and port: a longer timeout mends no server."""
     was_alive = server.alive
     partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
-    failing = {_target(each.config) for each in server.checkers if not each.up and each not in partners}
+    failing = {target_of(each.config) for each in server.checkers if not each.up and each not in partners}
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []
     for check, known in zip(rs.checks, partners, strict=True):
         if known is None:
-            stays_down = check.alpha or _target(check) in failing - {None}
+            stays_down = check.alpha or target_of(check) in failing - {""}
             checkers.append(new_checker(rs, check, context, up=was_alive or not stays_down))
         else:
             known.adopt(check)
             checkers.append(known)
     server.rs = rs
     server.put(checkers)
-
-
-def _target(check: CheckConfig) -> Hashable:
-    return check.target if isinstance(check, NetworkCheckConfig) else None
 
 
 def _endpoint(server: ServerState) -> Hashable:

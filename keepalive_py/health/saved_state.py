@@ -18,7 +18,8 @@ from typing import Any, Final, TypeVar
 from keepalive_py import dataclasses
 from keepalive_py.config.model import CheckConfig, VirtualServer
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.health.checker_state import CheckerState, CheckState
+from keepalive_py.health.checker_state import CheckerState, CheckState, target_of
+from keepalive_py.health.events import Event
 from keepalive_py.health.membership import reapply_guards
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.quorum import has_gained, still_has
@@ -62,6 +63,8 @@ def _server(server: ServerState, offset: float, due: Due) -> Json:
 
 def _check(checker: CheckerState, offset: float, due: Due) -> Json:
     saved: Json = {"name": check_key(checker.config), "position": checker.state.name}
+    if not checker.up and (target := target_of(checker.config)):
+        saved["failing"] = target
     next_run = due(checker)
     if next_run is not None:
         saved["due"] = round(next_run + offset, 3)
@@ -130,6 +133,7 @@ class _SavedCheck:
     requested_weight: int | None
     last: Verdict | None
     due: float | None
+    failing: str  # its target
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,17 +173,25 @@ class SavedState:
         self.servers = 0
         self.down = 0
         self.due: dict[CheckerState, float] = {}
+        self._quorums: list[tuple[ServiceState, bool]] = []  # of those without a new server
+
+    def without_repetitions(self, events: Iterable[Event]) -> list[Event]:
+        """Leave out the events of a start that the former process has reported already."""
+        known = {id(service.vs) for service, was_up in self._quorums if service.quorum_up == was_up}
+        return [event for event in events if id(event.vs) not in known]
 
     def restore(self, service: ServiceState, now: float) -> None:
         """Restore the state of a new virtual server."""
         saved = _pop(self._services, service_key(service.vs))
         if saved is None:
             return
-        servers = _by_name(saved.servers)
+        servers, restored = _by_name(saved.servers), self.servers
         for server in service.servers:
             saved_server = _pop(servers, str(server.rs.endpoint))
             if saved_server is not None:
                 self._restore_server(server, saved_server, now)
+        if self.servers - restored == len(service.servers):
+            self._quorums.append((service, saved.quorum_up))
         service.put(service.servers)
         reapply_guards(service, now)
         service.since = min(now, saved.since)
@@ -189,10 +201,13 @@ class SavedState:
 
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
         checks = _by_name(saved.checks)
-        for checker in server.checkers:
-            saved_check = _pop(checks, check_key(checker.config))
+        pairs = [(checker, _pop(checks, check_key(checker.config))) for checker in server.checkers]
+        failing = {each.failing for replaced in checks.values() for each in replaced} - {""}
+        for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
+            elif target_of(checker.config) in failing:  # as in a reload
+                checker.state = CheckState.NEW_DOWN
         server.put(server.checkers)
         server.since = min(now, saved.since)
         server.held = saved.held and not server.alive
@@ -247,6 +262,7 @@ def _read_check(saved: Json, offset: float) -> _SavedCheck:
         None if requested is None else _count(requested),
         None if last is None else _read_verdict(last),
         None if due is None else _number(due) - offset,
+        _text(saved.get("failing", "")),
     )
 
 

@@ -54,7 +54,7 @@ from keepalive_py.net import Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.probing import Engine
 from keepalive_py.probing.tls import client_context
-from keepalive_py.system import log
+from keepalive_py.system import log, upgrade
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.switch_interval import TimeSlice
 
@@ -132,7 +132,7 @@ class LoadBalancer:
         if saved.servers:
             log.info(f"Health of {saved.servers} real servers restored, {saved.down} are down")
         self.activate(services, fwmarks)
-        self.handle_events(events)
+        self.handle_events(saved.without_repetitions(events) if upgrade.IS_SUCCESSOR else events)
         self.guards.watch(services)
         await self.event_checks.follow(self.probes.configure(services), config)
         self.table_task.start()

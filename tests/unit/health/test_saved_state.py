@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
+from config_corpus import in_check
 from health_scenario import Check, Scenario, config, rs, vs
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from strategies import loaded
 from test_health_laws import HERE, act, actions, check_invariants, configs
 
 from keepalive_py.config.model import Config, SorryServer
@@ -99,6 +101,22 @@ def test_a_server_that_was_down_is_not_taken_for_up() -> None:
     assert down.checkers[0].state is CheckState.DOWN
     assert down.since == pytest.approx(5.0 - 10 - (100 - before.services[0].servers[1].since))
     assert down.checkers[0].last == before.checker(2).last
+
+
+def test_an_upgrade_repeats_only_the_events_of_what_is_new() -> None:
+    services, _ = start(config(vs(rs(1))), 0.0)
+    for after, is_new in ((config(vs(rs(1))), False), (config(vs(rs(1), rs(2))), True)):
+        memory = SavedState(kept(services, 0.0), 5.0, WALL)
+        _, events = start(after, 5.0, recall=memory.restore)
+        assert events
+        assert memory.without_repetitions(events) == (events if is_new else [])
+
+
+@pytest.mark.parametrize(("port", "is_alive"), [(80, False), (81, True)])
+def test_a_server_stays_down_through_a_changed_check_of_the_same_port(port: int, is_alive: bool) -> None:
+    services, _ = start(loaded(in_check("TCP_CHECK", "alpha")).config, 0.0)
+    changed = loaded(in_check("TCP_CHECK", f"connect_port {port}\nconnect_timeout 9")).config
+    assert started_again(changed, kept(services, 0.0))[0].servers[0].alive is is_alive
 
 
 def test_failures_in_a_row_are_counted_on() -> None:
