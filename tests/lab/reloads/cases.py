@@ -105,8 +105,8 @@ CPUS = sorted(os.sched_getaffinity(0))
 # ------------------------------------------------------------ virtual servers
 
 VS, RS, DEAD = "virtual_server 10.1.0.# 80", "real_server 10.2.0.# 80", "real_server 10.2.2.# 80"
-PACE = "delay_loop 0.75; delay_before_retry 0.25; connect_timeout 2"
-QUICK = "delay_loop 0.25; delay_before_retry 0.25; connect_timeout 2"
+PACE = "delay_loop 0.75; delay_before_retry 0.25; connect_timeout 9"
+QUICK = "delay_loop 0.25; delay_before_retry 0.25; connect_timeout 2"  # a failing ping waits for that
 FAIL = "fail 10.2.0.#"
 
 

@@ -17,6 +17,7 @@ from lab.reloads.servers import Request
 ALL_PROTOCOLS, SO_TIMESTAMP, SO_RCVBUFFORCE = 3, 29, 33
 SOL_PACKET, PACKET_IGNORE_OUTGOING = 263, 23
 ICMP, TCP, UDP, AH, ICMP6, VRRP = 1, 6, 17, 51, 58, 112
+OBSOLETE_OPTION = 11  # of TCP
 FIXED_PORTS = range(10000, 13000)  # of `bind_port`
 BURST_GAP = 0.6  # s between the packets of one burst at most
 BFD_STATES = ("AdminDown", "Down", "Init", "Up")
@@ -107,10 +108,12 @@ class Wire:
 
 
 def _toa_options(options: bytes) -> Iterator[tuple[int, int, str]]:
-    """Yield kind, length and the client of unusual TCP options. A client of 198.18/15 is a random one."""
+    """Yield kind, length and the client of unusual TCP options. A client of 198.18/15 is a random one.
+
+    The program of a VMAC makes the option of its base interface obsolete, which servers skip."""
     while len(options) > 1 and options[0]:
         length = 1 if options[0] == 1 else options[1]
-        if options[0] > 8:
+        if options[0] > OBSOLETE_OPTION:
             yield options[0], length, options[4:8].hex() if options[4] == 192 and length == 8 else ""
         options = options[length:]
 
