@@ -91,7 +91,6 @@ class Nodes:
                 reach=["127.0.0.0/8"],
             )
         )
-        daemon.runtime.start_task(daemon.runtime.reloader.run(), "reload")
         return Node(name, directory, daemon)
 
     async def stop(self, *names: str) -> None:

@@ -41,7 +41,7 @@ FILE_CALLS = (
 FORBIDDEN_CALLS = (
     "setns", "unshare", "mount", "bpf", "init_module", "finit_module", "delete_module", "sched_setscheduler",
     "sched_setattr", "sched_setaffinity", "setpriority", "mlockall", "sethostname", "setuid",
-    "io_uring_setup",
+    "io_uring_setup", "umask",
 )  # fmt: skip
 OTHER_CALLS = ("execve", "socket", "bind", "connect", "prctl")
 PROGRAM = """

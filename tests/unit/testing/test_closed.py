@@ -19,7 +19,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientSession, UnixConnector, web
 from lab import everything
 
 import keepalive_py
@@ -29,6 +29,7 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.build import language
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.config.schema.value_types import Block
+from keepalive_py.control.http.server import RESOURCES
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
 from keepalive_py.node.component import Node
@@ -105,7 +106,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
     unaudited = re.compile(
         r"\bctypes\.(CDLL|cdll|PyDLL)|os\.(mkfifo|mknod|sched_set|setpriority|nice|setns|unshare|chroot|set\w*id\b)"
         r"|setrlimit|prlimit|dir_fd=|fcntl\.ioctl|\bimport (syslog|multiprocessing)"
-        r"|threading\.(Thread|Timer)\("
+        r"|os\.umask|threading\.(Thread|Timer)\("
     )
     modules = {
         str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if unaudited.search(path.read_text())
@@ -118,7 +119,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "system/identity.py", "system/process.py", "track_file/inotify.py", "vrrp/event_loop.py",
         "vrrp/process.py", "vrrp/scheduling.py",
         "client_address/component.py", "probing/calculator.py", "probing/child_end.py",
-        "system/succession.py", "system/tasks.py",
+        "system/succession.py", "system/tasks.py", "control/http/unix_socket.py",
     }  # fmt: skip
 
 
@@ -174,6 +175,24 @@ async def test_the_whole_file_runs_and_is_recorded(
         "https://chat.example.org/hook",
     }
     assert lb.path(outside / "maintenance").read_text() == "0\n"
+
+
+async def test_no_request_to_the_api_reaches_the_host(live_daemon, outside, tmp_path):
+    config = everything.TEXT.replace("OUT", str(outside)).replace("OWN", str(tmp_path))
+    options = Options(control=str(tmp_path / "control"), state_directory=str(tmp_path / "state"))
+    lb = await live_daemon(config, options=options, run_scripts=False)
+    statuses = {}
+    async with ClientSession(connector=UnixConnector(options.control)) as session:
+        for resource in RESOURCES:
+            url = f"http://localhost{re.sub('{.*}', '1', resource.path)}"
+            async with session.request(
+                resource.method, url, json=None if resource.body is None else {}
+            ) as reply:
+                statuses[resource.method, resource.path] = reply.status
+    assert statuses["GET", "/metrics"] == statuses["POST", "/v1/config/apply"] == 200
+    assert lb.balancer.statistics.reloads > 0
+    assert 500 not in statuses.values()
+    assert (lb.environment.sandbox.refusals, list(outside.iterdir())) == ([], [])
 
 
 # The sandbox. Each way leads to something that this test has set up.
