@@ -122,3 +122,11 @@ def test_packets_are_followed_through_stacked_interfaces(tmp_path, kind):
         with visiting(pair.ask):
             cause = pair.doctor("--wait", "30")["cause"]
         assert (cause["kind"], "came in on top" in cause["evidence"]) == ("firewall_drops", True), cause
+
+
+def test_a_syn_proxy_raises_no_alarm(tmp_path):
+    with running(tmp_path, Setup("FNAT", service("FNAT", protocol="protocol TCP\nsyn_proxy"))) as pair:
+        with visiting(pair.ask) as served:
+            result = pair.doctor("--wait", "30")
+        assert all(served)
+        assert (result["state"], outcomes(result)["client"]) == ("ok", "ok"), result["summary"]

@@ -115,14 +115,6 @@ def test_a_kernel_without_owned_tables_is_not_watched(chain, monkeypatch):
     assert outcomes(result)["server"] == "ok"
 
 
-def test_a_syn_proxy_raises_no_alarm(chain):
-    chain.run(service(4, 80, "syn_proxy"))
-    with visiting(lambda: request(chain.client, VIP[4])) as served:
-        result = examine(chain, "--wait", "30")
-    assert all(served)
-    assert (result["state"], outcomes(result)["client"]) == ("ok", "ok"), result["summary"]
-
-
 def inferred(host, text, dataplane="ipvs"):
     """Return the problems that the daemon finds without a packet."""
     config = loaded(text).config
