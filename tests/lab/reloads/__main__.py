@@ -22,7 +22,7 @@ def arguments() -> argparse.Namespace:
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument("--way", choices=("reload", "rollback", "rollout", "upgrade"), default="reload")
     common.add_argument("--ipvs", action="store_true", help="use IPVS, and the keywords that need it")
-    common.add_argument("--hosts", type=int, default=8, help="how many run at once")
+    common.add_argument("--hosts", type=int, default=6, help="how many run at once")
     common.add_argument("--keep", type=Path, help="directory for the files, logs and facts of failed trials")
     parser = argparse.ArgumentParser(prog="python -m lab.reloads", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)

@@ -14,9 +14,9 @@ from lab.reloads.cases import ANNOUNCER, BASE, PACE, defs, instance
 from lab.reloads.configurations import Case, compose
 from lab.reloads.laws import Trial
 
-MEMBERS = 6  # an even number: then as many routes have each ordered pair once
-MUTATION = 0.15
-KEYWORD_CASES = 8
+MEMBERS = 8  # an even number: then as many routes have each ordered pair once
+MUTATION = 0.3
+KEYWORD_CASES = 4
 ROLLOUT = "cluster { endpoint http://127.0.0.1:2379; config_file /run/lab/keepalived.conf; settle_time 0.5 }"
 OPERATOR = "track_file operator { file /run/lab/tracked/operator; init_file 0 overwrite }"
 NOTE = "/run/lab/bin/note"
@@ -105,6 +105,7 @@ def traits_of(rng: random.Random) -> list[Case]:
         for case in cases.CASES
         if case.scene.startswith(("services", "checks", "vrrp"))
         and not (case.drill or case.patience or case.stays or case.moves or "/host" in case.keyword)
+        and "SSL_GET" not in case.keyword  # its handshakes cost as much as the rest of the node
     ]
     return found + rng.sample(own, KEYWORD_CASES)
 
@@ -118,7 +119,7 @@ def family(seed: int, way: str = "reload", members: int = MEMBERS) -> Trial:
     configurations = []
     while len(configurations) < members:
         levels = [
-            rng.randrange(len(each.texts)) if rng.random() < 2 * MUTATION else level
+            rng.randrange(len(each.texts)) if rng.random() < MUTATION else level
             for each, level in zip(traits, ancestor, strict=True)
         ]
         member = compose(zip(traits, range(100, 249), levels, strict=False))

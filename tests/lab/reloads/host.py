@@ -70,6 +70,7 @@ class Reading:
 
 def take(walk: Walk) -> list[Reading]:
     """Call it in a new host, before there are threads."""
+    os.setsid()  # the scheduler may share the processors among sessions first
     os.setpriority(os.PRIO_PROCESS, 0, NICE)
     (gate, opener), log = os.pipe(), os.open(LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     if not (pid := os.fork()):
@@ -239,7 +240,7 @@ class Host:
 
     # ------------------------------------------------------------ readings
 
-    def _time_without_cpu(self) -> float:
+    def _waits_for_cpu(self) -> dict[str, int]:
         """Return for how long this process, the daemon and its children have waited for a processor."""
         with contextlib.suppress(OSError):
             children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split()
@@ -248,19 +249,20 @@ class Host:
         for pid in self._waits:
             with contextlib.suppress(OSError):
                 self._waits[pid] = int(Path(f"/proc/{pid}/schedstat").read_text().split()[1])
-        return sum(self._waits.values()) / 1e9
+        return dict(self._waits)
 
     async def wait_quiet(self, seconds: float) -> bool:
         """Wait until the kernel has not changed, and no script has run and no mail has come, for so long.
-        Time without a processor does not count."""
-        start, since, waited = time.time(), 0.0, 0.0
+        Time without a processor counts less."""
+        start, since, before = time.time(), 0.0, {}
         while time.time() < start + LIMIT / 4 + seconds:
             if since < max(start, self.watcher.changed_at, self.servers.notified_at, NOTES.stat().st_mtime):
-                since, waited = time.time(), self._time_without_cpu()
-            if time.time() - since - (self._time_without_cpu() - waited) / 2 >= seconds:
-                return True
+                since, before = time.time(), self._waits_for_cpu()
+            if (quiet := time.time() - since) >= seconds:
+                waited = max(wait - before.get(pid, 0) for pid, wait in self._waits_for_cpu().items()) / 1e9
+                if quiet - waited * 2 / 3 >= seconds:
+                    return True
             await asyncio.sleep(0.1)
-            self.wire.read()
         return False
 
     async def _read(self, configuration: Configuration, began: float) -> Reading:

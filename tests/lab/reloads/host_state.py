@@ -7,6 +7,7 @@ Neither has anything that depends on the history of the host: no index, handle, 
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import re
@@ -16,16 +17,18 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from lab.reloads.network import run
+from lab.reloads.network import HOLDERS, run
 
 Facts = dict[str, object]
 SERVICES_TABLE = "keepalive_py_services"
 IPVS = Path("/proc/net/ip_vs")
-SYSCTLS = (
-    "ipv4/conf/*/*", "ipv4/vs/*", "ipv4/ip_*", "netfilter/nf_conntrack_[ablt]*",
-    "netfilter/nf_conntrack_udp*",
-    "ipv6/conf/*/accept_[dr]a*", "ipv6/conf/*/addr_gen_mode", "ipv6/conf/*/disable_ipv6", "ipv6/conf/*/forw*",
-)  # fmt: skip
+SYSCTLS = {  # the names in each directory; all of them would take longer than the rest of a reading
+    "ipv4/conf/*": "arp_.*|rp_filter|accept_local|promote_secondaries|forwarding|route_localnet",
+    "ipv6/conf/*": "addr_gen_mode|disable_ipv6|forwarding",
+    "ipv4": "ip_.*",
+    "ipv4/vs": ".*",
+    "netfilter": "nf_conntrack_(acct|tcp_.*|udp_.*|timestamp)",
+}
 LINK_FIELDS = ("address", "link", "master", "group", "mtu", "flags")
 NOT_THE_DAEMONS = ("/run/lab", "/run/netns", "/run/dbus", "/run/state", "/run/mount", "/var/agentx")
 
@@ -86,18 +89,22 @@ def _addresses_and_routes() -> Iterator[tuple[str, object]]:
 
 
 def _filters() -> Iterator[tuple[str, object]]:
-    for link in ("eth0", "eth1", "eth2"):
-        for direction in ("ingress", "egress"):
-            listed = json.loads(run(f"tc -j filter show dev {link} {direction}") or "[]")
-            if names := [each["options"].get("bpf_name") for each in listed if "options" in each]:
-                yield f"filter {link} {direction}", names
+    places = [
+        f"{link} {direction}" for link in ("eth0", "eth1", "eth2") for direction in ("ingress", "egress")
+    ]
+    listed = run("tc -j -batch -", "".join(f"filter show dev {place}\n" for place in places))
+    for place, line in zip(places, listed.splitlines(), strict=True):
+        if names := [each["options"].get("bpf_name") for each in json.loads(line) if "options" in each]:
+            yield f"filter {place}", names
 
 
 def _sysctls() -> Iterator[tuple[str, object]]:
-    for pattern in SYSCTLS:
-        for path in Path("/proc/sys/net").glob(pattern):
-            with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:
-                yield f"sysctl {str(path)[14:]}", file.read(200).decode().strip()
+    for pattern, names in SYSCTLS.items():
+        for directory in glob.glob(f"/proc/sys/net/{pattern}"):
+            if not directory.endswith(HOLDERS):
+                for name in filter(re.compile(names).fullmatch, os.listdir(directory)):
+                    with contextlib.suppress(OSError), open(f"{directory}/{name}", "rb", buffering=0) as file:
+                        yield f"sysctl {directory[14:]}/{name}", file.read(200).decode().strip()
 
 
 # ------------------------------------------------------------ nftables

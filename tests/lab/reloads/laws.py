@@ -34,6 +34,7 @@ TIMED = re.compile(
 LEFT = re.compile(r"file (/var/lib|/run/bgp|/run/checkers)|^nft \w+ \w+_syn_proxy (?!set|element)")
 LIVE = re.compile(r"nf_conntrack_tcp_be_liberal")  # connections that came from other nodes need it
 RUNS = int(os.environ.get("KEEPALIVE_RUNS", "3"))  # 1 shows each difference at once
+MIXED = 3  # trials whose hosts take turns, so that those of an expensive one do not run together
 START_GAP = 0.3  # s between the starts of two hosts, which need the most CPU time
 
 
@@ -115,9 +116,9 @@ def _shown(value: object) -> str:
 def judge(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
     """Yield each trial with its violations, and print which of them need another run."""
     waiting: deque[tuple[Trial, int]] = deque()
-    for first in range(0, len(trials), hosts):  # the hosts of an expensive trial should not run together
+    for first in range(0, len(trials), MIXED):
         routes = [
-            (trial, route) for trial in trials[first : first + hosts] for route in range(len(trial.routes))
+            (trial, route) for trial in trials[first : first + MIXED] for route in range(len(trial.routes))
         ]
         waiting += sorted(routes, key=lambda each: each[1])
     earlier: dict[str, list[set[str]]] = defaultdict(list)

@@ -24,8 +24,8 @@ from lab.reloads.wire import SO_RCVBUFFORCE
 NETLINK_NETFILTER, NFTABLES_GROUP = 12, 1 << 6
 DELETE_TABLE, DELETE_SET, NEW_ELEMENT, DELETE_ELEMENT, COMMIT = 2, 11, 12, 14, 15
 LABELS = {"ADDR": "address", "ROUTE": "route", "RULE": "rule", "LINK": "link"}
-CLIENT_PAUSE, CLIENT_LIMIT = 0.1, 5.0  # s
-CONNECTIONS = 3  # that are held to each service
+CLIENT_PAUSE, CLIENT_LIMIT = 0.2, 5.0  # s
+CONNECTIONS = 2  # that are held to each service
 
 
 class Sighting(NamedTuple):
@@ -167,7 +167,7 @@ class Watcher:
             try:
                 is_last = False
                 while not is_last:
-                    await asyncio.sleep(CLIENT_PAUSE if is_busy.is_set() else 1)
+                    await asyncio.sleep(CLIENT_PAUSE if is_busy.is_set() else 0.7)
                     is_last = is_over
                     await client.ask()
             except OSError as error:

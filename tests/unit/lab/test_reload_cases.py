@@ -36,7 +36,7 @@ def test_the_configurations_are_valid_and_differ(trial):
 def test_a_family_has_each_pair_once_and_depends_on_its_seed_only():
     trial = family(7)
     pairs = [pair for route in trial.routes for pair in pairwise(route)]
-    assert sorted(pairs) == [(one, other) for one in range(6) for other in range(6) if one != other]
+    assert sorted(pairs) == [(one, other) for one in range(8) for other in range(8) if one != other]
     assert trial.configurations == family(7).configurations != family(8).configurations
 
 
