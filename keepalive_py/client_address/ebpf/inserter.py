@@ -148,7 +148,8 @@ class OptionInserter(Component):
     async def _end_task(self) -> None:
         task, self._task = self._task, None
         if task is not None:
-            task.cancel()
+            async with self._lock:  # its thread would go on, and attach the program again
+                task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
     async def _keep_attached(self) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from keepalive_py.config.model import Config, TrackFile, VirtualServer
 from keepalive_py.health.verdict import Passed, Unknown, Verdict
 from keepalive_py.probing.children import Launcher
-from keepalive_py.system import log
+from keepalive_py.system import log, upgrade
 from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AllTrackers", "names_of"]
 
-MAX_CHECK_WAIT: Final = 60.0  # s for the first checks of a service after an upgrade
+MAX_CHECK_WAIT: Final = 60.0  # s for the first checks of a service after an upgrade or reload
 
 T = TypeVar("T")
 OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
@@ -37,7 +37,8 @@ class AllTrackers:
         self._on_values = on_values
         self._services: Callable[[], Iterable[ServiceState]] = tuple
         self._tracked_services: frozenset[str] = frozenset()
-        self._unchecked: dict[str, float] = {}  # services with an inherited result, and until when it counts
+        self._unchecked: dict[str, float] = {}  # services whose first checks are awaited, and until when
+        self._is_running = upgrade.IS_SUCCESSOR  # there may be masters
         self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(launcher, lambda name, value: self._set("script", name, value))
         self._processes = ProcessTrackers(
@@ -66,13 +67,18 @@ class AllTrackers:
         self._processes.configure(
             _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
         )
-        self._unchecked.update(dict.fromkeys(_of_kind(before, "service"), time.monotonic() + MAX_CHECK_WAIT))
+        services = frozenset(name for kind, name in names if kind == "service")
+        awaited = {
+            *_of_kind(before, "service"),
+            *(services - self._tracked_services if self._is_running else ()),
+        }
+        self._unchecked.update(dict.fromkeys(awaited, time.monotonic() + MAX_CHECK_WAIT))
         self._watch_files(_select(config.track_files, names, "file"))
         for kind, name in names:
             verdict = self._bfd.speaker.verdict(name) if kind == "bfd" and self._bfd else None
             if verdict is not None:
                 self._on_session(name, verdict)
-        self._tracked_services = frozenset(name for kind, name in names if kind == "service")
+        self._tracked_services, self._is_running = services, True
         self.evaluate_services()
 
     def _watch_files(self, files: Mapping[str, TrackFile]) -> None:
@@ -106,7 +112,8 @@ class AllTrackers:
         for service in self._services():
             for name in names_of_service(service.vs) & self._tracked_services:
                 found[name] = found.get(name, True) and service.quorum_up
-                if name in unchecked and not all(checker.has_run for checker in service.checkers()):
+                is_open = name in unchecked and (("service", name) in self.values or not service.quorum_up)
+                if is_open and not all(checker.has_run for checker in service.checkers()):
                     self._unchecked[name] = unchecked[name]
         for name in self._tracked_services - self._unchecked.keys():
             self._set("service", name, int(found.get(name, False)))
