@@ -16,7 +16,7 @@ from typing import Any
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.schema.value_types import Flag, Switch
 from lab.reloads import servers
-from lab.reloads.configurations import Case, declared
+from lab.reloads.configurations import OWN, Case, declared
 
 KEYWORDS = declared()
 CASES: list[Case] = []
@@ -107,6 +107,7 @@ CPUS = sorted(os.sched_getaffinity(0))
 VS, RS, DEAD = "virtual_server 10.1.0.# 80", "real_server 10.2.0.# 80", "real_server 10.2.2.# 80"
 PACE = "delay_loop 0.75; delay_before_retry 0.25; connect_timeout 9"
 QUICK = "delay_loop 0.25; delay_before_retry 0.25; connect_timeout 2"  # a failing ping waits for that
+HURRIED = "delay_loop 0.1; delay_before_retry 0.1; alpha"  # so the timeout makes the pace
 FAIL = "fail 10.2.0.#"
 
 
@@ -162,7 +163,7 @@ add("virtual_server", "services", service(), VS, {
     "delay_loop": V(0.25, 0.75, context=service(checked(pace="warmup 0"))),
     "delay_before_retry": V(0.25, 1, context=FAILING, drill=FAIL),
     "connect_timeout": V(
-        0.1, 0.9, context=service(checked(SILENT, "delay_loop 0.1; delay_before_retry 0.1"))
+        0.1, 0.9, context=service(checked(SILENT, HURRIED))
     ),
     "warmup": V(0, 0.5, context=service(checked()), unseen=FIRST_RESULT),
     "alpha": V(context=service(checked()), unseen=FIRST_RESULT),
@@ -202,7 +203,7 @@ add("virtual_server/real_server", "services", service(), f"{VS}|{RS}", {
     "delay_loop": V(0.25, 0.75, context=service(checked())),
     "delay_before_retry": V(1, 0.25, context=FAILING, drill=FAIL),
     "connect_timeout": V(
-        0.1, 0.9, context=service(checked(SILENT, "delay_loop 0.1; delay_before_retry 0.1")),
+        0.1, 0.9, context=service(checked(SILENT, HURRIED)),
         place=f"{VS}|{SILENT}",
     ),
 })  # fmt: skip
@@ -271,7 +272,7 @@ def add_check(kind: str) -> None:
         context = SOURCES.get(kind, "") + service(f"{pace}; retry 1; {head} {{ {kind} {{ {lines} }} }}")
         return {"context": context, "place": f"{VS}|{head}|{kind}"}
 
-    quick, silent = of(pace=QUICK), of("10.2.3.#", "delay_loop 0.1; delay_before_retry 0.1")
+    quick, silent = of(pace=QUICK), of("10.2.3.#", HURRIED)
     # A server that refuses costs no dialogue, and must stay down through each change.
     cheap = of("10.2.2.#") if kind in ("HTTP_GET", "SSL_GET", "SMTP_CHECK", "REDIS_CHECK") else {}
     ports = (port, port + 1, port + 2)[kind != "AGENT_CHECK" :]
@@ -288,7 +289,7 @@ def add_check(kind: str) -> None:
         **{name: {**entry, **quick} for name, entry in TIMES.items()},
         **{name: {**entry, **cheap} for name, entry in connection.items()},
         **REQUEST,
-        "delay_loop": V(0.25, 0.75, **cheap),
+        "delay_loop": V(0.25, 0.75),
         "delay_before_retry": V(1, 0.25, **quick, drill=FAIL),
         "connect_timeout": V(0.1, 0.9, **silent),
         "warmup": V(0, 0.5, **cheap, unseen=FIRST_RESULT),
@@ -326,7 +327,7 @@ def add_check(kind: str) -> None:
         "client": V("192.0.2.1", "192.0.2.2"),
         "report_only": V(),
         "agent_send": V("one", "two"),
-        "agent_required": V(**of("10.2.2.#"), stays=r"10\.2\.2\.#\b"),  # without a result, health stays
+        "agent_required": V(**of("10.2.2.#"), stays=OWN),  # without a result, health stays
         "username": V("one", "two", inner="password secret"),
         "password": V("one", "two"),
     }  # fmt: skip

@@ -217,6 +217,8 @@ def process_facts(main: int) -> Facts:
             if main not in (pid, int(status["PPid"])) or "python" not in os.readlink(f"/proc/{pid}/exe"):
                 continue
             role = "main" if pid == main else "vrrp" if pid in vrrp else "worker"
+            if role == "worker" and b"replication" not in Path(f"/proc/{pid}/cmdline").read_bytes():
+                continue  # a script that has not been executed yet
             threads = map(int, os.listdir(f"/proc/{pid}/task"))
             facts |= {
                 f"process {role} name": status["Name"],

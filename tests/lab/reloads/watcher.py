@@ -180,11 +180,16 @@ class Watcher:
                     try:
                         await client.ask()
                     except OSError as error:
-                        if not client.is_connected:  # otherwise its server may have left
+                        # Otherwise its server may have left, or be a new one that is dead.
+                        if not client.is_connected and not has_dead_server(service):
                             self._see(
                                 f"answer {service}", f"new connection failed: {error!r}", *ways(service)
                             )
                 await asyncio.sleep(CLIENT_PAUSE)
+
+        def has_dead_server(service: str) -> bool:
+            seen = (each for each in self.since(began) if each.value)
+            return any(each.key.startswith(f"server {service} to 10.2.2.") for each in seen)
 
         def ways(service: str) -> list[str]:
             """Return the facts about the servers and the address. If they change, a packet may be lost."""
@@ -194,7 +199,7 @@ class Watcher:
         def keys(*beginnings: str) -> list[str]:
             return [key for key in facts if key.startswith(beginnings)]
 
-        is_over = False
+        began, is_over = time.time(), False
         tasks = asyncio.gather(*(hold(client, *end) for client, end in established), *map(knock, services))
         try:
             yield
