@@ -5,13 +5,13 @@ import re
 
 import pytest
 
-from keepalive_py.testing import Daemon
-
 FREE_PORT = re.compile(r"(127\.0\.0\.1\]?:(tcp:)?)\d+")
 
 
 @pytest.fixture(autouse=True)
 def write_events(monkeypatch, request):
+    from keepalive_py.testing import Daemon  # after pytest has loaded the kit's own plugin
+
     close = Daemon.close
 
     async def close_and_write(daemon):
