@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shlex
 import shutil
+import signal
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 import pytest
@@ -25,6 +27,8 @@ from lab.preload import Preload
 from lab.vrrp_pair import Pair
 from lab.vrrp_scenarios import SCENARIOS, Scenario, instance, start_both
 
+from keepalive_py.cli.takeover.programs import children
+from keepalive_py.lab.waiting import eventually
 from keepalive_py.testing import run_pair
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
@@ -32,7 +36,8 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 TOLERANCE = 0.5  # s, half an advert interval: real processes start, wake and run scripts late
 # An action just before an advert or a run of a script has its effect one interval earlier than just after it.
 SHIFTS = (0.0, -0.1, 0.1, -0.25, 0.25)  # s
-POLL_INTERVAL = 0.005  # s
+POLL_INTERVAL = 0.01  # s
+NICE = -15
 PROCESS = 'vrrp_track_process web {\n process "DIRECTORY/web 600"\n}\n'
 
 
@@ -129,14 +134,33 @@ class RecordedPair(Pair):
 
             return call
 
+        def kill(finish=node.kill):
+            processes = [node.daemon.pid, *children(node.daemon.pid)]  # the search can take a second
+            self._wait_between_ticks()
+            self.note(node.name, "kill")
+            for process in reversed(processes):
+                with suppress(ProcessLookupError):
+                    os.kill(process, signal.SIGSTOP)
+            finish()
+
+        def count_reloads():
+            return len(re.findall("Reload complete|Reload refused", node.daemon.log.read_text()))
+
+        def reload(send=node.daemon.reload):
+            """The kit reloads in no time, so the end of the reload counts."""
+            count = count_reloads()
+            send()
+            eventually(lambda: count_reloads() > count, within=60, what="the reload", every=POLL_INTERVAL)
+            self.note(node.name, "reload", node.daemon.config.read_text())
+
         def locked(read=node.fifo_lines):
             with self._lock:
                 return read()
 
-        for owner, names in ((node.daemon, ("start", "stop", "reload")), (node, ("kill", "set_cable"))):
+        for owner, names in ((node.daemon, ("start", "stop")), (node, ("set_cable",))):
             for name in names:
                 setattr(owner, name, noted(name, getattr(owner, name)))
-        node.fifo_lines = locked
+        node.kill, node.daemon.reload, node.fifo_lines = kill, reload, locked
 
     def note(self, node, name, text=""):
         self.actions.append(Action(time.monotonic(), node, name, text))
@@ -181,6 +205,23 @@ class RecordedPair(Pair):
                 {each for each in addresses if f"{node.address}/" not in each}
             )
         self.note("a", "step")
+        self._wait_between_ticks()
+
+    def _wait_between_ticks(self):
+        """Have the next action come as far as possible from an advert, and from a look at a tracked
+        object."""
+        text = self.a.daemon.config.read_text()
+        interval = float(next(iter(re.findall(r"advert_int (\S+)", text)), 1))
+        changes = [change for observed in self.observed.values() for change in observed.changes]
+        ticks = [(max(at for line, at in changes if " MASTER " in line), interval)]
+        if "vrrp_script" in text or "vrrp_track_process" in text:
+            ticks.append((self.actions[0].at, 1.0))
+        now = time.monotonic()
+
+        def distance(wait):
+            return min(abs((now + wait - at + period / 2) % period - period / 2) for at, period in ticks)
+
+        time.sleep(max((step / 50 for step in range(50)), key=distance))
 
     def finish(self):
         self._is_closed = True
@@ -260,6 +301,9 @@ def real_runs(request, tmp_path_factory):
     result."""
     names = [item.callspec.params["name"] for item in request.session.items if item.module is request.module]
     with ExitStack() as stack:
+        # The threads that note the times, and the daemons, inherit it: other suites must not make them late.
+        stack.callback(os.setpriority, os.PRIO_PROCESS, 0, os.getpriority(os.PRIO_PROCESS, 0))
+        os.setpriority(os.PRIO_PROCESS, 0, NICE)
         preload = Preload()
         stack.callback(preload.close)
         pool = stack.enter_context(ThreadPoolExecutor(int(os.environ.get("MAX_PARALLEL", "7"))))
