@@ -1,10 +1,10 @@
 """Compares keepalive-py with keepalived: the same files, the same servers, in one run.
 
-    bench/compare.py [--servers 10000] [--seconds 10] [--reloads 1000]
+    bench/compare.py [--servers 10000] [--windows 7] [--reloads 1000]
 
-It prints a table with the CPU time of checks, starts, reloads and `-t`, the memory, and the longest pause of
-the checks during a reload. While checks are measured both programs run at the same time, so that a busy
-machine slows down both; all else runs alternately. CPU time and memory (PSS) include child processes.
+It prints the tables of check_costs.py, with the programs together and alone. A third table has the CPU time
+of starts, reloads and `-t`, the memory, and the longest pause of the checks during a reload; there the
+programs run alternately. CPU time and memory (PSS) include child processes.
 
 With 10,000 real servers it takes minutes, because a reload of keepalived 2.2.7 does.
 
@@ -33,6 +33,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import check_costs
 from isolated import isolate
 
 from keepalive_py.cli.takeover.programs import children
@@ -233,39 +234,22 @@ def build_standin(directory: Path) -> str:
 Pair = tuple[Daemon, Daemon]
 
 
-def measure_checks(
-    pair: Pair, kind: str, servers: int, seconds: float, directory: Path, differ: bool = False
-) -> Iterator[Row]:
+def measure_pause(pair: Pair, servers: int, directory: Path) -> Iterator[Row]:
     """Check RATE servers a second, and reload meanwhile."""
-    with contextlib.ExitStack() as stack:
-        acceptors = []
-        for daemon in pair:
-            daemon.configure(kind, servers, servers / RATE, differ=differ)
-            acceptors.append(Server(kind, daemon, directory))
-            stack.callback(acceptors[-1].close)
-            stack.enter_context(daemon.running())
-        while min(acceptor.accepted for acceptor in acceptors) < servers:
-            time.sleep(0.1)
-        costs: tuple[list[float], list[float]] = ([], [])
-        for _ in range(round(seconds)):
-            before = [
-                (daemon.cpu(), acceptor.accepted) for daemon, acceptor in zip(pair, acceptors, strict=True)
-            ]
-            time.sleep(1.0)
-            for cost, daemon, acceptor, (cpu, accepted) in zip(costs, pair, acceptors, before, strict=True):
-                cost.append((daemon.cpu() - cpu) / max(1, acceptor.accepted - accepted) * 1e6)
-        yield Row(f"CPU per {kind} check{DIFFERENT * differ}", *map(statistics.median, costs), "µs", 1.0)
-        if kind == "TCP" and not differ:
-            pauses = []
-            for daemon, acceptor in zip(pair, acceptors, strict=True):
-                daemon.configure(kind, servers, servers / RATE, weight=2)
-                acceptor.take_longest_pause()
-                daemon.reload()
-                enough = acceptor.accepted + 2 * RATE  # a pause counts when it is over
-                while acceptor.accepted < enough:
-                    time.sleep(0.1)
-                pauses.append(acceptor.take_longest_pause() * 1000)
-            yield Row(f"longest pause of the checks in a reload, {servers:,} servers", *pauses, "ms", 1.0)
+    pauses = []
+    for daemon in pair:
+        daemon.configure("TCP", servers, servers / RATE)
+        with contextlib.closing(Server("TCP", daemon, directory)) as acceptor, daemon.running():
+            while acceptor.accepted < servers:
+                time.sleep(0.1)
+            daemon.configure("TCP", servers, servers / RATE, weight=2)
+            acceptor.take_longest_pause()
+            daemon.reload()
+            enough = acceptor.accepted + 2 * RATE  # a pause counts when it is over
+            while acceptor.accepted < enough:
+                time.sleep(0.1)
+            pauses.append(acceptor.take_longest_pause() * 1000)
+    yield Row(f"longest pause of the checks in a reload, {servers:,} servers", *pauses, "ms", 1.0)
 
 
 def measure_size(pair: Pair, servers: int, differ: bool = False) -> Iterator[Row]:
@@ -322,7 +306,7 @@ def measure_config_test(pair: Pair) -> Iterator[Row]:
 def main() -> int:
     parser = argparse.ArgumentParser(description="Compare keepalive-py with keepalived.")
     parser.add_argument("--servers", type=int, nargs="+", default=[10_000])
-    parser.add_argument("--seconds", type=float, default=10.0, help="for each kind of check")
+    parser.add_argument("--windows", type=int, default=7, help="of 2 s for each kind of check; 0: no checks")
     parser.add_argument("--reloads", type=int, default=0, help="measure the memory over so many reloads")
     parser.add_argument("--real-time", action="store_true", help="run before all else (SCHED_RR)")
     arguments = parser.parse_args()
@@ -332,15 +316,15 @@ def main() -> int:
     if arguments.real_time:
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
     exceeded = False
+    for alone in (False, True) if arguments.windows else ():
+        exceeded |= check_costs.compare(list(check_costs.KINDS), arguments.windows, alone=alone)
+        print()
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         pair = Daemon("keepalived", directory), Daemon("keepalive-py", directory)
-        first, seconds = arguments.servers[0], arguments.seconds
+        first = arguments.servers[0]
         parts: list[Callable[[], Iterator[Row]]] = [
-            lambda: measure_checks(pair, "TCP", first, seconds, directory),
-            lambda: measure_checks(pair, "HTTP", RATE, seconds, directory),
-            lambda: measure_checks(pair, "TCP", RATE, seconds, directory, differ=True),
-            lambda: measure_checks(pair, "HTTP", RATE, seconds, directory, differ=True),
+            lambda: measure_pause(pair, first, directory),
             lambda: measure_config_test(pair),
             *[lambda servers=servers: measure_size(pair, servers) for servers in arguments.servers],
             lambda: measure_size(pair, first, differ=True),

@@ -155,10 +155,6 @@ class Announcer(Component):
         """Return the drains by address, or `all` for the node."""
         return self._node.drains.current
 
-    def change_drain(self, name: str, drain: Drain | None) -> None:
-        """Set or delete (None) the drain of an address, or of `all` for the node."""
-        self._node.drains.change(name, drain)
-
 
 class AnnouncerTask:
     """Runs one `bgp_announcer` block: evaluates the addresses after every change, and when time alone may

@@ -84,6 +84,10 @@ class Diagnosis(Component):
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._stamp = ""  # of the traffic at the last sample
 
+    async def prepare(self, config: Config) -> None:
+        """A look in the middle of a reload would compare the old file with the new table."""
+        await self.close(keep_table=True)
+
     async def configure(self, config: Config) -> None:
         """Know the obstacles before the announcer and VRRP take addresses."""
         await self.close(keep_table=True)

@@ -25,6 +25,7 @@ EINPROGRESS: Final = 115
 CLOSED: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 READABLE: Final = select.EPOLLIN | CLOSED
 EDGES: Final = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
+DATAGRAM_EDGES: Final = select.EPOLLIN | select.EPOLLET  # a new socket has room for the request
 
 
 class Connection:
@@ -94,7 +95,7 @@ class Connection:
 
     def _add_to_epoll(self) -> None:
         try:
-            self._reactor.add(self._fd, self, EDGES)
+            self._reactor.add(self._fd, self, EDGES if self._is_stream else DATAGRAM_EDGES)
         except OSError as error:
             raise local_error(error.errno or 0, "epoll") from None
 

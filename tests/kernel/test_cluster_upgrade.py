@@ -11,6 +11,7 @@ from lab import table
 from lab.cluster_nodes import cluster_block
 from lab.etcd import Etcd
 from lab.servers import Server
+from pyroute2 import netns
 from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 
@@ -40,6 +41,7 @@ class Node:
         self.namespace, home = stack.enter_context(closing(Namespace(name))), directory / name
         self.namespace.ip(*(f"addr add {address}/32 dev lo" for address in (VIP, *SERVERS)))
         self.namespace.publish(name)
+        stack.callback(netns.remove, name)
         Server(self.namespace, "0.0.0.0", 7).be("serve")
         home.mkdir()
         (home / "main.conf").write_text(CONFIG.replace("NODE", name) + cluster_block(etcd, name))

@@ -92,7 +92,7 @@ def count(lb: Daemon, connections: int) -> None:
 
 async def test_a_drain_lasts_while_connections_come(lb: Daemon) -> None:
     """The kernel tells how many there were every two seconds: in between, nothing new is no news."""
-    lb.announcer.change_drain(ALL, Drain(by="test"))
+    lb.announcer._node.drains.change(ALL, Drain(by="test"))
     for number in range(1, 6):
         count(lb, number)
         await lb.advance(3 + COUNTER_INTERVAL - 1)
@@ -102,7 +102,7 @@ async def test_a_drain_lasts_while_connections_come(lb: Daemon) -> None:
 
 
 async def test_a_drain_ends_when_its_time_is_over(lb: Daemon) -> None:
-    lb.announcer.change_drain(ALL, Drain(by="test"))
+    lb.announcer._node.drains.change(ALL, Drain(by="test"))
     for number in range(1, 30):
         count(lb, number)
         await lb.advance(2)

@@ -1,0 +1,98 @@
+"""The CPU time of each kind of check, for keepalived, keepalive-py, HAProxy and the floor in C.
+
+    bench/check_costs.py [--alone] [--windows 7] [KIND...]
+
+Each program makes 1,000 checks a second, or 100 with TLS or scripts, in a site of its own (see sites.py).
+They share one processor, so that a busy machine slows down all alike. With `--alone` they run one after the
+other, and each pays for waking the processor. A figure is the median of windows of 2 s. Exit status 1: a
+ratio is above its limit.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from contextlib import ExitStack
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from isolated import isolate
+from sites import KINDS, Site, wait_until, workshop
+
+PROGRAMS = ("keepalived", "keepalive-py", "HAProxy", "floor")
+INTERVAL = 2.0  # seconds
+LIMITS = {
+    "tcp": 0.85,
+    "http": 0.95,
+    "digest": 0.9,
+    "regex": 1.1,
+    "tls": 1.05,
+    "dns": 1.3,
+    "ping": 1.5,
+    "script-user": 1.1,
+}
+
+
+class Cost(NamedTuple):
+    windows: list[float]  # microseconds for a check
+    memory: float
+
+
+def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[str, Cost]:
+    count = round(INTERVAL * (100 if kind.startswith(("tls", "script")) else 1000))
+    with ExitStack() as stack:
+        sites = [Site(program, tools, stack) for program in programs]
+        for site in sites:
+            site.start(kind, count, INTERVAL)
+        wait_until(lambda: min(site.checks() for site in sites) > 2 * count, "second round")
+        marks = [[(site.cpu(), site.checks()) for site in sites]]
+        for _ in range(windows):
+            time.sleep(INTERVAL)
+            marks.append([(site.cpu(), site.checks()) for site in sites])
+        costs = {}
+        for site, own in zip(sites, zip(*marks, strict=True), strict=True):
+            if site.removed():
+                print(f"{site.program} has removed {site.removed()} healthy servers", file=sys.stderr)
+            each = [(b[0] - a[0]) / max(1, b[1] - a[1]) * 1e6 for a, b in pairwise(own)]
+            costs[site.program] = Cost(each, site.memory())
+        return costs
+
+
+def compare(kinds: list[str], windows: int, *, alone: bool) -> bool:
+    """Print a table, and return whether a limit is exceeded."""
+    exceeded = False
+    print(f"| {'alone' if alone else 'together'} | {' | '.join(PROGRAMS)} | MB |\n|---|{'--:|' * 5}")
+    with workshop() as tools:
+        for kind in kinds:
+            programs = [each for each in PROGRAMS if each != "HAProxy" or KINDS[kind].backend is not None]
+            costs: dict[str, Cost] = {}
+            for group in [[program] for program in programs] if alone else [programs]:
+                costs |= measure(group, kind, windows, tools)
+            theirs = costs["keepalived"].windows
+            ratios = {
+                program: median(a / b for a, b in zip(cost.windows, theirs, strict=True))
+                for program, cost in costs.items()
+            }
+            cells = [f"{ratios[program]:.2f}" if program in ratios else "–" for program in PROGRAMS[1:]]
+            if not alone and ratios["keepalive-py"] > LIMITS.get(kind, float("inf")):
+                exceeded = True
+                cells[0] += f" (limit {LIMITS[kind]:g})"
+            memory = " / ".join(f"{costs[program].memory:.0f}" for program in programs[:-1])
+            print(
+                f"| {KINDS[kind].title} | {median(theirs):,.0f} µs | {' | '.join(cells)} | {memory} |",
+                flush=True,
+            )
+    return exceeded
+
+
+if __name__ == "__main__":
+    isolate()
+    parser = argparse.ArgumentParser(description="Compare the CPU time of checks.")
+    parser.add_argument("kinds", nargs="*", default=list(KINDS), metavar="KIND", help=", ".join(KINDS))
+    parser.add_argument("--alone", action="store_true")
+    parser.add_argument("--windows", type=int, default=7)
+    given = parser.parse_args()
+    sys.exit(int(compare(given.kinds, given.windows, alone=given.alone)))
