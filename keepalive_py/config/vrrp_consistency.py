@@ -11,16 +11,14 @@ from typing import Any, Final
 
 from keepalive_py.config.blocks.global_defs import GlobalDefs
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
-from keepalive_py.config.blocks.vrrp.common import StateKeywords
-from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance
+from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
-from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config
+from keepalive_py.config.vrrp_trackers import cleared_weights, ignored_weights
 from keepalive_py.net import Family
 
 __all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
 
-DEFAULT_PRIORITY: Final = 100
 MTU: Final = 1500  # bytes, of Ethernet
 MAX_INTERVAL: Final = 40.95  # s, 12 bits of centiseconds (RFC 9568 section 5.2.7)
 UNICAST_KEYWORDS: Final = (
@@ -41,10 +39,6 @@ def is_strict(instance: VrrpInstance, defs: GlobalDefs) -> bool:
     return bool(first_set(instance.strict_mode, defs.vrrp_strict))
 
 
-def priority_of(instance: VrrpInstance) -> int:
-    return instance.priority or (OWNER if instance.state == "MASTER" else DEFAULT_PRIORITY)
-
-
 def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
     if instance.native_ipv6 or (instance.family is Family.INET6 and is_strict(instance, defs)):
         return 3
@@ -62,11 +56,11 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        for text in (*texts, *_undefined_trackers(instance, config)):
+        for text in (*texts, *ignored_weights(instance, config)):
             yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where)
     yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
-        for text in _undefined_trackers(group, config):
+        for text in cleared_weights(group, config):
             yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where)
     interfaces = Counter(name for each in config.garp_groups for name in each.interfaces)
     for name, count in interfaces.items():
@@ -98,18 +92,6 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
 
 def _warning(text: str, where: Span | None) -> Diagnostic:
     return Diagnostic(Severity.WARNING, "vrrp-consistency", text, subject=where, exit_class=ExitClass.GENERAL)
-
-
-def _undefined_trackers(block: StateKeywords, config: Config) -> Iterator[str]:
-    for kind, tracked, defined in (
-        ("vrrp_script", block.track_script, list(config.vrrp_scripts)),
-        ("vrrp_track_process", block.track_process, list(config.vrrp_processes)),
-        ("track_file", block.track_file, list(config.track_files)),
-        ("bfd_instance", block.track_bfd, list(config.bfd_instances)),
-    ):
-        for name in (each.name for each in tracked if each.name not in defined):
-            hint = f"; did you mean `{close}`?" if (close := nearest(name, defined)) else ""
-            yield f"there is no {kind} `{name}`, so it is not tracked{hint}"
 
 
 def _preemption(instance: VrrpInstance) -> Iterator[str]:

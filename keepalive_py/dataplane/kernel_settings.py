@@ -125,14 +125,12 @@ class KernelSettings(Component):
 
 
 def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:
-    """Return the sync daemon of `global_defs`, or of an instance with the old keyword. Its id is by default
-    that of the virtual router."""
+    """Return the sync daemon of `global_defs`, whose id is by default that of the virtual router, or that of
+    an instance with the old keyword, whose id is 0."""
     daemon = config.global_defs.lvs_sync_daemon
-    if daemon is None:
-        for instance in config.vrrp_instances.values():
-            if instance.sync_daemon_interface is not None:
-                daemon = LvsSyncDaemon(instance.sync_daemon_interface, instance.name)
-                break
+    for instance in config.vrrp_instances.values() if daemon is None else ():
+        if instance.sync_daemon_interface is not None:
+            return LvsSyncDaemon(instance.sync_daemon_interface, instance.name)
     router = None if daemon is None else config.vrrp_instances.get(daemon.instance or "")
     if daemon is None or router is None or daemon.syncid:
         return daemon

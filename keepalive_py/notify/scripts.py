@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import contextlib
 import signal
 from collections.abc import Callable
 from typing import Protocol
@@ -114,14 +115,11 @@ class NotifyScripts:
             if self.waiting:
                 self.warn(f"{len(self.waiting)} notify script(s) dropped: the daemon stops")
             self.waiting.clear()
-            await self._kill_running()
+            await self._terminate()
 
-    async def _kill_running(self) -> None:
-        for number in (signal.SIGTERM, signal.SIGKILL):
-            for running in list(self.running.values()):
-                running.kill(number)
-            try:
-                await asyncio.wait_for(self._idle.wait(), 0.2)
-                return
-            except TimeoutError:
-                continue
+    async def _terminate(self) -> None:
+        """A script that ignores the signal finishes its work without the daemon, as with keepalived."""
+        for running in list(self.running.values()):
+            running.kill(signal.SIGTERM)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._idle.wait(), 0.2)

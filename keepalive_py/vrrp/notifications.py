@@ -49,17 +49,24 @@ class ScriptQueue:
     waiting: deque[list[Script]] = field(default_factory=deque)
     current: list[Script] = field(default_factory=list)
     is_running: bool = False
+    is_master: bool = False
     timer: asyncio.TimerHandle | None = None
     max_wait: float = MAX_WAIT
     started: int = 0  # number of scripts
     started_at: float = 0.0
 
-    def add(self, scripts: list[Script], *, replaces: bool = True, is_urgent: bool = False) -> None:
-        """Run the scripts of a new state after the present ones."""
-        if replaces:
+    def enter(self, scripts: list[Script], *, is_master: bool) -> None:
+        """Run the scripts of a new state after the present ones. Those that wait are dropped, but a state
+        without scripts spares those that still fit: notify_backup also runs if a fault follows at once."""
+        if scripts or is_master != self.is_master:
             self.waiting.clear()
-            self.max_wait = URGENT_WAIT if is_urgent else MAX_WAIT
-        self.waiting.append(scripts)
+        self.is_master, self.max_wait = is_master, MAX_WAIT if is_master else URGENT_WAIT
+        self.add(scripts)
+
+    def add(self, scripts: list[Script]) -> None:
+        """Run scripts after all others, unless they are waiting already."""
+        if scripts and scripts not in self.waiting:
+            self.waiting.append(scripts)
         if self.is_running:
             self._set_timer()
         else:
@@ -140,7 +147,7 @@ class Notifications:
         instance = self.config.vrrp_instances.get(event.instance)
         self._write("INSTANCE", event.instance, "MASTER_RX_LOWER_PRI", event.priority)
         if instance is not None and instance.notify_master_rx_lower_pri is not None:
-            self._queue("INSTANCE", event.instance).add([instance.notify_master_rx_lower_pri], replaces=False)
+            self._queue("INSTANCE", event.instance).add([instance.notify_master_rx_lower_pri])
 
     def on_priority(self, change: messages.PriorityChanged) -> None:
         instance = self.config.vrrp_instances.get(change.instance)
@@ -154,8 +161,7 @@ class Notifications:
     def _notify(self, kind: str, name: str, block: StateKeywords, state: str, priority: int) -> None:
         self._write(kind, name, state, priority)
         scripts = list(scripts_for(block, kind, name, state, priority))
-        if scripts:
-            self._queue(kind, name).add(scripts, is_urgent=state != "MASTER")
+        self._queue(kind, name).enter(scripts, is_master=state == "MASTER")
         self._send_mail(kind, name, block, state)
 
     def _queue(self, kind: str, name: str) -> ScriptQueue:

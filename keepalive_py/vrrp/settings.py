@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from keepalive_py import dataclasses
 from keepalive_py.config.blocks.vrrp.authentication import HmacAuthentication, decode_key
-from keepalive_py.config.blocks.vrrp.common import TRACK_FIELDS, StateKeywords
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.rules import number_rules
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
@@ -20,6 +19,7 @@ from keepalive_py.config.vrrp_consistency import (
     priority_of,
     version_of,
 )
+from keepalive_py.config.vrrp_trackers import trackers_of
 from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.process_settings import GroupSettings, ProcessSettings, VrrpSettings
@@ -215,45 +215,11 @@ def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
 
 
 def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> Iterator[Tracked]:
-    """Yield what the instance depends on, and what its group does. Priorities of a group should not differ in
-    time, so objects with a weight only count with `sync_group_tracking_weight`."""
-    own = {(tracked.kind, tracked.name): tracked for tracked in _tracked_by(instance, config)}
-    shared = {} if group is None else {(item.kind, item.name): item for item in _tracked_by(group, config)}
-    for tracked in {**shared, **own}.values():
-        if group is None or group.tracking_weight or not tracked.weight:
-            yield tracked
+    """Yield what the instance depends on, and what its group does."""
+    yield from (Tracked(*tracker) for tracker in trackers_of(instance, group, config))
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
     needed = [address.interface for address in addresses if address.is_tracked]
     needed += [route.interface for route in instance.virtual_routes if route.is_tracked]
     for interface in dict.fromkeys(needed):
         if interface and interface != instance.interface:
             yield Tracked("interface", interface)
-
-
-def _tracked_by(block: StateKeywords, config: Config) -> Iterator[Tracked]:
-    known: Mapping[str, Mapping[str, Any]] = {
-        "script": config.vrrp_scripts, "process": config.vrrp_processes, "file": config.track_files,
-        "bfd": config.bfd_instances,
-    }  # fmt: skip
-    for field in TRACK_FIELDS:
-        kind = field.removeprefix("track_")
-        for entry in getattr(block, field):
-            if kind in known and entry.name not in known[kind]:
-                continue  # as in keepalived: a removed script does not keep an instance down
-            weight, reverse = defaults_of(kind, entry.name, config)
-            yield Tracked(
-                kind,
-                entry.name,
-                weight if entry.weight is None else entry.weight,
-                reverse if entry.reverse is None else entry.reverse,
-            )
-
-
-def defaults_of(kind: str, name: str, config: Config) -> tuple[int, bool]:
-    """Return weight and direction of an object, as its own block says."""
-    blocks: Mapping[str, Mapping[str, Any]] = {
-        "script": config.vrrp_scripts, "process": config.vrrp_processes, "file": config.track_files,
-        "bfd": config.bfd_instances,
-    }  # fmt: skip
-    block = blocks.get(kind, {}).get(name)
-    return (0, False) if block is None else (block.weight, block.reverse)

@@ -488,3 +488,33 @@ def test_an_address_that_an_earlier_version_took_over_from_keepalived_is_ours(ho
     host.interfaces = host.space.call(VrrpProcess, None, str(host.directory)).interfaces
     host.configure(instance("10.0.0.101/24"))
     assert host.addresses() == ["10.0.0.1/24"]
+
+
+@pytest.mark.parametrize("forwards", [0, 1])
+def test_a_backup_sends_nothing_from_an_ipv6_vmac(host, forwards):
+    host.space.sysctl("net.ipv6.conf.all.forwarding", forwards)
+    host.space.ip("address add fe80::9/64 dev peer0 nodad")
+    host.wait(lambda: "tentative" not in host.space.output(["ip", "address", "show", "dev", "eth0"]))
+    backup = instance("fd00::153/64", virtual_router_id=53, virtual_mac=VirtualMac(), family=Family.INET6)
+    with host.captured() as frames:
+        host.configure(backup)
+        host.wait(
+            lambda: "fe80::ff:fe00:1" in host.space.output(["ip", "address", "show", "type", "macvlan"])
+        )
+        with host.space.call(socket.socket, socket.AF_INET6, socket.SOCK_DGRAM) as asker:
+            asker.sendto(b"", ("fe80::ff:fe00:1", 9, 0, host.space.call(socket.if_nametoindex, "peer0")))
+        time.sleep(2)  # the kernel repeats its reports within a second
+
+    assert [frame for frame in frames if frame[12:22] == "00005e0002"] == []
+    assert [frame for frame in frames if frame[12:24] == "020000000001" and frame[108:110] == "88"]
+
+
+def test_paced_gratuitous_arp_takes_turns_and_does_not_pile_up(host):
+    masters = [instance(f"10.0.0.{n}/24", name=f"V{n}", virtual_router_id=n) for n in (101, 102, 103)]
+    host.configure(*masters, garp_intervals=(("", 0.05),))
+    with host.captured() as frames:
+        for master in masters:
+            host.do(host.interfaces.add_instance_state, master)
+            for _ in range(10):
+                host.do(host.interfaces.send_gratuitous, master, 1000)
+        host.wait(lambda: len([frame for frame in frames if frame[24:28] == "0806"]) == 3)

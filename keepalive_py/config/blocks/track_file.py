@@ -38,8 +38,13 @@ class WeightLine(Kind):
         text = line.text(1)
         if text is None:
             raise MissingValue(line.keyword, "a weight")
-        weight = Integer(-self.limit, self.limit).read(text)
         option = line.text(2)
+        try:
+            weight = Integer(-self.limit, self.limit, lenient=True).read(text)
+        except BadValue as error:
+            if isinstance(error.used, int):
+                error.used = error.used, option == "reverse"
+            raise
         if option not in (None, "reverse"):
             raise BadValue(
                 f"`{option}` is not an option of a weight", expected="reverse", word=2, used=(weight, False)

@@ -159,7 +159,8 @@ def _only_inet6_marks(group: VirtualServerGroup | None) -> bool:
 def _set_default(draft: Draft, name: str, value: object, shown: str) -> None:
     if name not in draft.values:
         word = {"protocol": "protocol", "scheduler": "lb_algo", "forwarding": "lb_kind"}[name]
-        draft.report("default-used", f"no {word} is set: {shown} is used")
+        if name not in draft.invalid:
+            draft.report("default-used", f"no {word} is set: {shown} is used")
         draft.values[name] = value
 
 

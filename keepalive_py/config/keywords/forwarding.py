@@ -77,7 +77,10 @@ class MethodKind(Kind):
         forwarding = _METHODS.get(text)
         if forwarding is None:
             raise BadValue(
-                f"`{text}` is not a forwarding method", expected=", ".join(_METHODS), code="unknown-choice"
+                f"`{text}` is not a forwarding method",
+                expected=text.upper() if text.upper() in _METHODS else ", ".join(_METHODS),
+                code="unknown-choice",
+                notes=("the line is ignored, and the default is NAT",),
             )
         try:
             return Method(forwarding, _read_tunnel(line))

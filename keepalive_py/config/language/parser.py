@@ -186,6 +186,7 @@ class Parser:
             return kind.parse(line)
         except BadValue as bad:
             self.remarks.bad_value(line, keyword, draft, bad)
+            draft.invalid += (keyword.into,) if keyword.into not in draft.invalid else ()
             return bad.used
 
     def _checked(self, line: LogicalLine, keyword: Keyword, draft: Draft, value: Any) -> Any:

@@ -29,6 +29,11 @@ from keepalive_py.config.schema.value_types import Block, Lines
 __all__ = ["ParserDiagnostics"]
 
 MAX_OWNERS = 3
+OBSOLETE = {  # words that old guides still have
+    "nat_mask": "it is obsolete: remove the line",
+    "lvs_id": "it is obsolete: write `router_id`",
+    "nb_get_retry": "write `retry`",
+}
 IGNORED = "the line is ignored"
 
 
@@ -154,6 +159,8 @@ class ParserDiagnostics:
 
     def _meant(self, word: str, known: Iterable[str]) -> str:
         known, owners = list(known), list(dict.fromkeys(self.language.owners.get(word, ())))
+        if word in OBSOLETE:
+            return OBSOLETE[word]
         if owners:
             more = " and others" if len(owners) > MAX_OWNERS else ""
             return f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}"

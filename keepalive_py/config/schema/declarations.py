@@ -207,6 +207,8 @@ class SecretKind(Kind):
             raise
         except BadValue as bad:
             summary = f"the value of `{line.keyword}` is not valid"
+            if bad.code == "too-long" and isinstance(bad.used, str):
+                summary = f"`{line.keyword}` is too long: its first {len(bad.used)} characters are used"
             used = Secret(bad.used) if isinstance(bad.used, str) else UNSET
             raise BadValue(summary, expected=bad.expected, word=bad.word, code=bad.code, used=used) from None
         return Secret(value) if isinstance(value, str) else value
@@ -335,6 +337,7 @@ class Draft:
         "diagnostics",
         "head",
         "in_extension",
+        "invalid",
         "parent",
         "refused",
         "title",
@@ -362,6 +365,7 @@ class Draft:
         self.context: Any = None
         self.values: dict[str, Any] = {}
         self.written: dict[str, Span] = {}
+        self.invalid: tuple[str, ...] = ()  # the fields whose lines were reported as wrong
         self.refused = False
 
     def report(

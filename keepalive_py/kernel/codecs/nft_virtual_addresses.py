@@ -1,4 +1,4 @@
-"""The nf_tables messages of `no_accept`, and of IGMP on virtual MAC addresses. Pure.
+"""The nf_tables messages of `no_accept`, and those that keep a backup silent on a virtual MAC address. Pure.
 
 The tables are those of keepalived, `ip keepalived` and `ip6 keepalived`:
 
@@ -44,10 +44,13 @@ ACCEPT, DROP = 1, 0
 HOOKS: Final = {"in": 1, "out": 3}  # NF_INET_LOCAL_IN, NF_INET_LOCAL_OUT
 BEFORE_FILTER: Final = -1 & 0xFFFFFFFF
 SOURCE_OFFSET: Final = {Family.INET: 12, Family.INET6: 8}
-IGMP_OFFSET, ICMPV6_OFFSET = 9, 6  # of the protocol in the IP header
+IGMP_OFFSET: Final = 9  # of the protocol in the IP header
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 IGMP, ICMPV6 = 2, 58
-NEIGHBOUR_DISCOVERY: Final = (135, 136)  # solicitation and advertisement
+NEIGHBOUR_ADVERTISEMENT: Final = 136
+NEIGHBOUR_DISCOVERY: Final = (135, NEIGHBOUR_ADVERTISEMENT)
+MLD: Final = (131, 132, 143)  # report, done, and the report of version 2
+META_PROTOCOL: Final = 16  # NFT_META_L4PROTO
 META_INTERFACE: Final = {"in": 4, "out": 5}  # NFT_META_IIF, NFT_META_OIF
 HOST_ORDER: Final = (0, 4, 1, 1, 4, 1)  # type, length and value of two entries
 INTERFACE_INDEX: Final = 20  # the number of nft(8) for the type
@@ -84,9 +87,10 @@ class Table:
     def delete(self) -> bytes:
         return self._message(DELETE_TABLE, flags=NLM_F_ACK)
 
-    def redirect_igmp(self, vmacs: Mapping[int, int]) -> list[bytes]:
-        """Encode a rule that sends IGMP reports of a VMAC by its base interface, given by their indexes.
-        Switches would otherwise learn the virtual MAC address from a backup."""
+    def silence(self, vmacs: Mapping[int, int], copies: Iterable[tuple[int, bytes]]) -> list[bytes]:
+        """Encode rules that send IGMP or MLD of a VMAC by its base interface, given by their indexes. For
+        IPv6 they also drop its neighbour advertisements for `copies`, pairs of index and address. Switches
+        would otherwise learn the virtual MAC address from a backup."""
         # User data tells nft(8) that key and value are in host order.
         data_type = (
             number(6, INTERFACE_INDEX) + number(7, 4) + attribute(13, struct.pack("=BBIBBI", *HOST_ORDER))
@@ -97,7 +101,6 @@ class Table:
         ]
         target = REGISTER + 4
         redirect = [
-            *_equals(NETWORK_HEADER, IGMP_OFFSET, IGMP),
             _payload(NETWORK_HEADER, SOURCE_OFFSET[self.family] + LENGTH[self.family], LENGTH[self.family]),
             expression("meta", number(2, META_INTERFACE["out"]), number(1, target)),
             expression("lookup", text(1, VMACS), number(2, target), number(3, target)),
@@ -105,7 +108,20 @@ class Table:
             _verdict(DROP),
         ]
         vmac_map = self._set(VMACS, INTERFACE_INDEX, 4, flags=SET_MAP, data_type=data_type)
-        return [vmac_map, *elements, self._rule("out", redirect)]
+        if self.family is Family.INET:
+            return [
+                vmac_map,
+                *elements,
+                self._rule("out", [*_equals(NETWORK_HEADER, IGMP_OFFSET, IGMP), *redirect]),
+            ]
+        rules = [[*_icmpv6(kind), *redirect] for kind in MLD]
+        for index, address in copies:
+            interface = expression("meta", number(2, META_INTERFACE["out"]), number(1, REGISTER))
+            sender = _payload(NETWORK_HEADER, SOURCE_OFFSET[self.family], len(address))
+            is_copy = [interface, _is(struct.pack("=I", index)), sender, _is(address)]
+            rules.append([*_icmpv6(NEIGHBOUR_ADVERTISEMENT), *is_copy, _verdict(DROP)])
+        # In front of the rules that accept neighbour discovery.
+        return [vmac_map, *elements, *(self._rule("out", rule, flags=NEW) for rule in rules)]
 
     def _rules(self, chain: str) -> list[bytes]:
         length = LENGTH[self.family]
@@ -115,19 +131,12 @@ class Table:
         if self.family is Family.INET6:
             interface = REGISTER + length // 4
             index = expression("meta", number(2, META_INTERFACE[chain]), number(1, interface))
-            discovery = [
-                [
-                    *_equals(NETWORK_HEADER, ICMPV6_OFFSET, ICMPV6),
-                    *_equals(TRANSPORT_HEADER, 0, kind),
-                    _verdict(ACCEPT),
-                ]
-                for kind in NEIGHBOUR_DISCOVERY
-            ]
+            discovery = [[*_icmpv6(kind), _verdict(ACCEPT)] for kind in NEIGHBOUR_DISCOVERY]
             rules = [*discovery, [address, index, _lookup(LINK_LOCAL), _verdict(DROP)], *rules]
         return [self._rule(chain, rule) for rule in rules]
 
-    def _rule(self, chain: str, expressions: Iterable[bytes]) -> bytes:
-        return self._message(NEW_RULE, text(2, chain), nest(4, *expressions), flags=NEW | NLM_F_APPEND)
+    def _rule(self, chain: str, expressions: Iterable[bytes], flags: int = NEW | NLM_F_APPEND) -> bytes:
+        return self._message(NEW_RULE, text(2, chain), nest(4, *expressions), flags=flags)
 
     def _set(self, name: str, kind: int, length: int, *, flags: int = 0, data_type: bytes = b"") -> bytes:
         key = number(3, flags) + number(4, kind) + number(5, length)
@@ -151,8 +160,17 @@ def _payload(base: int, offset: int, length: int) -> bytes:
 
 def _equals(base: int, offset: int, value: int) -> list[bytes]:
     """Encode the match of one byte."""
-    expected = nest(3, attribute(1, bytes([value])))
-    return [_payload(base, offset, 1), expression("cmp", number(1, REGISTER), number(2, 0), expected)]
+    return [_payload(base, offset, 1), _is(bytes([value]))]
+
+
+def _is(value: bytes) -> bytes:
+    return expression("cmp", number(1, REGISTER), number(2, 0), nest(3, attribute(1, value)))
+
+
+def _icmpv6(kind: int) -> list[bytes]:
+    """Encode the match of a type. The IP header does not name the protocol if options follow, as with MLD."""
+    protocol = expression("meta", number(2, META_PROTOCOL), number(1, REGISTER))
+    return [protocol, _is(bytes([ICMPV6])), *_equals(TRANSPORT_HEADER, 0, kind)]
 
 
 def _lookup(name: str) -> bytes:

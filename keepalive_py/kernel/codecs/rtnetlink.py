@@ -158,6 +158,18 @@ def encode_link_setting(ifindex: int, name: str, value: int) -> bytes:
     return HEADER.pack(HEADER.size + len(body), RTM_SETLINK, NLM_F_REQUEST, 0, 0) + body
 
 
+def encode_ipvlan(name: str, base: int, group: int, flags: int) -> bytes:
+    """Encode a new ipvlan interface of mode L2. pyroute2 has no attribute for its flags."""
+    data = attribute(1, struct.pack("=H", 0)) + attribute(2, struct.pack("=H", flags))  # IFLA_IPVLAN_...
+    body = _IFINFO.pack(AF_UNSPEC, 0, 0, 0, 0) + attribute(IFLA_IFNAME, name.encode() + b"\0")
+    body += attribute(IFLA_LINK, struct.pack("=I", base)) + attribute(IFLA_GROUP, struct.pack("=I", group))
+    body += attribute(IFLA_LINKINFO, attribute(1, b"ipvlan") + attribute(2, data))  # kind and its data
+    return (
+        HEADER.pack(HEADER.size + len(body), RTM_NEWLINK, NLM_F_REQUEST | NLM_F_CREATE | NLM_F_EXCL, 0, 0)
+        + body
+    )
+
+
 def encode_dump(kind: int, *, sequence: int) -> bytes:
     """Encode the request for all links (RTM_GETLINK) or all addresses (RTM_GETADDR)."""
     body = bytes(_IFINFO.size)

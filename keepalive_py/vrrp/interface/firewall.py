@@ -1,4 +1,4 @@
-"""Packet filters of VRRP: `no_accept`, and IGMP reports of VMACs."""
+"""Packet filters of VRRP: `no_accept`, and what the kernel would send by itself from a VMAC."""
 
 from __future__ import annotations
 
@@ -35,12 +35,13 @@ class Firewall:
         for family in Family:
             table = Table(name, family)
             dropped = sorted({entry for entry in everything if family_of(entry[0]) is family})
-            vmacs = dict(filters.vmacs) if family is Family.INET else {}
+            vmacs = dict(filters.vmacs if family is Family.INET else filters.vmacs6)
             messages = table.create(dropped)
             if not dropped and not vmacs:  # only a table that exists can be deleted
                 self._transact([messages[0], table.delete()], "a table may stay", is_cleanup=True)
             elif not vmacs or not self._transact(
-                [*messages, *table.redirect_igmp(vmacs)], "switches may learn a VMAC"
+                [*messages, *table.silence(vmacs, [place[:2] for place in filters.copies])],
+                "switches may learn a VMAC",
             ):
                 effect = "no_accept has no effect" if dropped else "old filters may stay"
                 self._transact(messages, effect, is_cleanup=not dropped)

@@ -11,7 +11,7 @@ import contextlib
 import functools
 import socket
 import time
-from collections import deque
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -51,18 +51,20 @@ class GratuitousSender:
         return self._socket
 
     def send(self, owner: str, interface: str, addresses: Iterable[Address]) -> None:
-        """Queue a frame for each address. `owner` is for `cancel`."""
+        """Queue a frame for each address, which may be there several times. Frames that are still queued
+        count towards that, so the queue is never longer than one request. `owner` is for `cancel`."""
         lane = self._lanes.get(interface)
         if lane is None:
             lane = self._lanes[interface] = _Lane(self, interface)
-        lane.queue.extend((owner, address) for address in addresses)
+        for address, count in Counter(addresses).items():
+            lane.queue[owner, address] = max(count, lane.queue.get((owner, address), 0))
         lane.start()
 
     def cancel(self, owner: str) -> None:
         """Forget the frames of an owner that are not sent yet: its addresses go to another host."""
         for lane in self._lanes.values():
-            if any(queued == owner for queued, _ in lane.queue):
-                lane.queue = deque(entry for entry in lane.queue if entry[0] != owner)
+            for entry in [entry for entry in lane.queue if entry[0] == owner]:
+                del lane.queue[entry]
 
     def interval(self, interface: str, family: Family) -> float:
         intervals = self.intervals.get(family, {})
@@ -77,12 +79,12 @@ class GratuitousSender:
 
 
 class _Lane:
-    """The queue of one interface."""
+    """The queue of one interface: the frames that are left for each address. The addresses take turns."""
 
     def __init__(self, sender: GratuitousSender, interface: str) -> None:
         self.sender = sender
         self.interface = interface
-        self.queue: deque[tuple[str, Address]] = deque()
+        self.queue: OrderedDict[tuple[str, Address], int] = OrderedDict()
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -112,14 +114,15 @@ class _Lane:
         channel = self.sender.channel
         pause = time.monotonic() + SLICE
         while self.queue:
-            owner, address = self.queue.popleft()
+            entry = _, address = next(iter(self.queue))
             frame = _encode(address, hardware_address, is_router=is_router)
             try:
                 channel.sendto(frame, (self.interface, int.from_bytes(frame[ETHERTYPE], "big")))
             except BlockingIOError:
-                self.queue.appendleft((owner, address))
                 await asyncio.sleep(FULL_QUEUE_DELAY)
                 continue
+            if left := self.queue.pop(entry) - 1:
+                self.queue[entry] = left
             interval = self.sender.interval(self.interface, family_of(address))
             if interval:
                 await asyncio.sleep(interval)

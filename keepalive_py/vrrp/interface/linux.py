@@ -14,7 +14,13 @@ from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST
-from keepalive_py.kernel.codecs.rtnetlink import AddressChange, AddressEntry, AddressOptions, encode_change
+from keepalive_py.kernel.codecs.rtnetlink import (
+    AddressChange,
+    AddressEntry,
+    AddressOptions,
+    encode_change,
+    encode_ipvlan,
+)
 from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place, place_of
 from keepalive_py.kernel.links import Rtnetlink, execute_messages, iproute
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
@@ -26,7 +32,7 @@ from keepalive_py.vrrp.interface.gratuitous import GratuitousSender
 from keepalive_py.vrrp.interface.host_record import HostRecord, promoting_secondaries
 from keepalive_py.vrrp.interface.kernel import Addresses
 from keepalive_py.vrrp.interface.routing import RULE, Route
-from keepalive_py.vrrp.interface.virtual_links import LinkChanges
+from keepalive_py.vrrp.interface.virtual_links import LinkChanges, VirtualLink
 from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters, WantedAddress
 
 BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
@@ -197,12 +203,7 @@ class LinuxKernel:
     def _change_links(self, changes: LinkChanges) -> dict[str, int]:
         results = {entry.name: _change_link("del", index=entry.ifindex) for entry in changes.deleted}
         for link, base in changes.created:
-            options: dict[str, Any] = {"macvlan_mode": link.mode, "address": link.hardware_address}
-            if not link.hardware_address:
-                options = {"ipvlan_mode": 0, "ipvlan_flags": IPVLAN_FLAGS[link.mode]}
-            results[link.name] = _change_link(
-                "add", ifname=link.name, link=base, group=link.group, kind=link.kind, **options
-            )
+            results[link.name] = _create_link(link, base)
         self.record.apply_sysctls(changes.sysctls)
         for name, vrf in changes.set_up:
             options = {} if vrf is None else {"master": vrf}
@@ -224,6 +225,16 @@ def _entry(place: Place, wanted: WantedAddress) -> AddressEntry:
 def _removal(entry: AddressEntry) -> bytes:
     options = AddressOptions(length=entry.length, peer=entry.peer)
     return encode_change(AddressChange(entry.address, entry.ifindex, None, options), sequence=0)
+
+
+def _create_link(link: VirtualLink, base: int) -> int:
+    if link.hardware_address:
+        options = {"macvlan_mode": link.mode, "address": link.hardware_address}
+        return _change_link("add", ifname=link.name, link=base, group=link.group, kind=link.kind, **options)
+    with NetlinkSocket(NETLINK_ROUTE) as channel:
+        return execute_messages(
+            channel, [encode_ipvlan(link.name, base, link.group, IPVLAN_FLAGS[link.mode])]
+        ).get(0, 0)
 
 
 def _change_link(command: str, **options: Any) -> int:

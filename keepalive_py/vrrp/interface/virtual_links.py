@@ -138,7 +138,10 @@ class LinkPlan:
         uses_link = base == instance.interface or (
             address is not None and (address.use_vmac or instance.use_vmac_addr)
         )
-        return base if link is None or not uses_link else link.name
+        if link is None or not uses_link:
+            return base
+        # An ipvlan interface has the MAC address of its base, and would not get the replies to its own ARP.
+        return link.name if address is None or link.hardware_address else base
 
     def own_addresses(
         self, instance: VrrpInstance, link_local: Address | None
@@ -152,13 +155,13 @@ class LinkPlan:
             address = instance.ipvlan.address
             yield link.name, address, instance.ipvlan.prefix_length or address.max_prefixlen
 
-    def vmac_indexes(self, indexes: Mapping[str, int]) -> dict[int, int]:
-        """Return the index of the base of each IPv4 VMAC, by the index of the VMAC."""
+    def vmac_indexes(self, indexes: Mapping[str, int], family: Family) -> dict[int, int]:
+        """Return the index of the base of each VMAC that has this family, by the index of the VMAC."""
         return {
             indexes[link.name]: indexes[link.base]
             for link in self.by_place.values()
             if link.hardware_address
-            and link.family is Family.INET
+            and (link.family is family or (family is Family.INET6 and link.has_ipv6))
             and {link.name, link.base} <= indexes.keys()
         }
 
@@ -203,6 +206,8 @@ def _sysctls(links: Collection[VirtualLink], settings: InterfaceSettings) -> Ite
         yield f"ipv4/conf/{link.name}/arp_ignore", 1
         yield f"ipv4/conf/{link.base}/arp_ignore", 1
         yield f"ipv4/conf/{link.base}/arp_filter", 1
+        if link.family is Family.INET6 or link.has_ipv6:  # it would solicit routers, and try addresses
+            yield f"ipv6/conf/{link.name}/accept_ra", 0
         if link.family is Family.INET6:
             yield f"ipv6/conf/{link.name}/addr_gen_mode", NO_LINK_LOCAL
             continue

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL, AddressEntry, AddressOptions, Mark
 from keepalive_py.kernel.interface_table import Place
-from keepalive_py.net import Address
+from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.interface.routing import Item, Route, route_of
 from keepalive_py.vrrp.interface.virtual_links import LinkPlan
 
@@ -39,10 +39,14 @@ NOTHING: Final = Holding({}, {})
 
 
 class Filters(NamedTuple):
-    """`dropped`: the addresses of `no_accept`. `vmacs`: pairs of indexes; IGMP leaves by the second."""
+    """`dropped`: the addresses of `no_accept`. `vmacs`, `vmacs6`: pairs of indexes; IGMP and MLD leave by
+    the second. `copies`: the addresses of bases that their VMACs have too, and for which only the base
+    answers."""
 
     dropped: frozenset[Place] = frozenset()
     vmacs: frozenset[tuple[int, int]] = frozenset()
+    vmacs6: frozenset[tuple[int, int]] = frozenset()
+    copies: frozenset[Place] = frozenset()
 
 
 class Claims(NamedTuple):
@@ -119,12 +123,17 @@ class Layout:
             if wanted.owner not in (STATIC, LINKS) and place[1] not in sources
         }
         self._refusing = [each.name for each in settings.instances if not each.accept]
-        self._vmacs = frozenset(plan.vmac_indexes(indexes).items() if settings.handles_igmp else ())
+        vmacs, vmacs6 = (plan.vmac_indexes(indexes, family) for family in (Family.INET, Family.INET6))
+        self._silence = Filters(
+            vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
+            vmacs6=frozenset(vmacs6.items()),
+            copies=frozenset(place for place in self.holdings[LINKS].addresses if place[0] in vmacs6),
+        )
         self.claims = Claims(
             frozenset(plan.by_name),
             frozenset(self.everything.addresses),
             frozenset(self.everything.routes),
-            frozenset([settings.nftables_table] if self._refusing or self._vmacs else ()),
+            frozenset([settings.nftables_table] if self._refusing or any(self._silence) else ()),
         )
 
     def _add(self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]) -> None:
@@ -152,7 +161,9 @@ class Layout:
 
     def filters(self, masters: Collection[str]) -> Filters:
         refusing = (self.holdings[name] for name in self._refusing if name in masters)
-        return Filters(frozenset(place for part in refusing for place in part.addresses), self._vmacs)
+        return self._silence._replace(
+            dropped=frozenset(place for part in refusing for place in part.addresses)
+        )
 
     def is_virtual(self, place: Place, entry: AddressEntry) -> bool:
         """Tell whether only a master may have this address, whichever program has set it.

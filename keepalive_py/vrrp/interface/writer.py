@@ -19,7 +19,7 @@ from keepalive_py.vrrp.interface.address_writer import AddressWriter, is_up
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.interface.route_writer import RouteWriter
 from keepalive_py.vrrp.interface.routing import Item, describe
-from keepalive_py.vrrp.interface.virtual_links import LinkPlan
+from keepalive_py.vrrp.interface.virtual_links import LinkChanges, LinkPlan
 from keepalive_py.vrrp.interface.wanted import STATIC, VRRP_MARK, Claims, Filters, Layout
 
 
@@ -132,7 +132,7 @@ class Writer:
         self.plan = LinkPlan(self.settings, links, self.claims.links)
         changes = self.plan.changes(links)
         await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
-        errors = await self.kernel.change_links(changes)
+        errors = await self._change_links(changes)
         for name, number in errors.items() - self._link_errors.items():
             log.warning(
                 f"Cannot set up the interface {name}: {os.strerror(number)}; retrying", interface=name
@@ -140,6 +140,16 @@ class Writer:
         self._link_errors = errors
         await self.kernel.refresh()
         self.addresses.take_missing()
+
+    async def _change_links(self, changes: LinkChanges) -> dict[str, int]:
+        """A new VMAC with IPv6 gets its filters first: the kernel sends MLD as soon as it is up."""
+        if not any(link.family is Family.INET6 or link.has_ipv6 for link, _ in changes.created):
+            return await self.kernel.change_links(changes)
+        errors = await self.kernel.change_links(changes._replace(set_up=[]))
+        await self.kernel.refresh()
+        layout = await self._lay_out()
+        await self._write_filters(layout, layout.filters(())._replace(dropped=self._filters.dropped))
+        return await self.kernel.change_links(changes._replace(deleted=[], created=[])) | errors
 
     async def _lay_out(self) -> Layout:
         """Return the layout for the present links, after it was claimed."""

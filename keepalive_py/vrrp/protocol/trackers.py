@@ -43,9 +43,9 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
 
 
 def _is_fault(tracked: Tracked, value: int) -> bool:
-    if tracked.kind == "file":
-        return bool(value) if tracked.weight == 0 else _contribution(tracked, value) <= FILE_FAULT
-    return tracked.weight == 0 and bool(value) == tracked.reverse
+    if tracked.kind != "file":
+        return tracked.weight == 0 and bool(value) == tracked.reverse
+    return _contribution(tracked, value) <= FILE_FAULT if tracked.weight else bool(value) != tracked.reverse
 
 
 def _contribution(tracked: Tracked, value: int) -> int:

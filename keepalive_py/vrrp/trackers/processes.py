@@ -42,22 +42,20 @@ def read_process_file(pid: str, name: str) -> str:
 
 
 def count_processes(tracker: ProcessTracker, processes: Iterable[tuple[str, list[str]]]) -> int:
-    """Count the processes that match. Without arguments and `full_command` the name decides."""
-    wanted = tracker.process.split()
-    if len(wanted) == 1 and not tracker.full_command:
-        name = os.path.basename(wanted[0])[:NAME_LENGTH]
-        return sum(name == process for process, _ in processes)
-    return sum(is_match(tracker, wanted, arguments) for _, arguments in processes)
+    """Count the processes that match. The name decides, unless the block asks for the command line."""
+    if not (tracker.arguments or tracker.full_command or tracker.param_match is not None):
+        names = {name[:NAME_LENGTH] for name in (tracker.process, os.path.basename(tracker.process))}
+        return sum(name in names for name, _ in processes)
+    return sum(words[:1] == [tracker.process] and is_match(tracker, words[1:]) for _, words in processes)
 
 
-def is_match(tracker: ProcessTracker, wanted: list[str], arguments: list[str]) -> bool:
-    if not arguments or arguments[0] != wanted[0]:
-        return False
-    if tracker.param_match == "initial":
-        return arguments[: len(wanted)] == wanted
+def is_match(tracker: ProcessTracker, arguments: list[str]) -> bool:
+    wanted = list(tracker.arguments)
     if tracker.param_match == "partial":
-        return " ".join(arguments).startswith(" ".join(wanted))
-    return arguments == wanted
+        return arguments[: len(wanted)] == wanted
+    if tracker.param_match == "initial":
+        return "\0".join(arguments).startswith("\0".join(wanted))
+    return arguments == wanted or (not wanted and tracker.param_match is None)
 
 
 class ProcessTrackers:

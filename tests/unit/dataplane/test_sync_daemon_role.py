@@ -44,5 +44,5 @@ async def test_the_master_sends_and_the_backup_receives() -> None:
 
 def test_the_old_keyword_of_an_instance() -> None:
     instance = VrrpInstance(name="V", virtual_router_id=17, interface="eth0", sync_daemon_interface="eth1")
-    assert sync_daemon_of(Config(vrrp_instances={"V": instance})) == LvsSyncDaemon("eth1", "V", 17)
+    assert sync_daemon_of(Config(vrrp_instances={"V": instance})) == LvsSyncDaemon("eth1", "V", 0)
     assert sync_daemon_of(Config(vrrp_instances={"V": INSTANCE})) is None

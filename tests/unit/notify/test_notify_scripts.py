@@ -127,5 +127,5 @@ async def test_then_they_are_ended(runner: NotifyScripts, processes: Processes) 
     stubborn.stubborn = True
     await runner.finish(0.0)
     assert polite.signals == [signal.SIGTERM]
-    assert stubborn.signals == [signal.SIGTERM, signal.SIGKILL]
-    assert processes.alive == []
+    assert stubborn.signals == [signal.SIGTERM]
+    assert processes.alive == [stubborn]

@@ -1,7 +1,5 @@
 """What the filters of VRRP log on a kernel without nf_tables."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from keepalive_py.errors import FeatureMissing
@@ -23,5 +21,5 @@ def test_only_what_was_asked_for_is_missed(dropped, vmacs, effects, monkeypatch)
     lines = []
     monkeypatch.setattr(firewall, "NfTables", missing)
     monkeypatch.setattr(firewall.log, "warning", lambda text, **_: lines.append(text))
-    firewall.Firewall().write("keepalived", SimpleNamespace(dropped=dropped, vmacs=vmacs))
+    firewall.Firewall().write("keepalived", firewall.Filters(dropped, vmacs))
     assert [line.rpartition(": ")[2] for line in lines] == effects

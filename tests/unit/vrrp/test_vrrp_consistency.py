@@ -37,6 +37,20 @@ vrrp_instance B {
 PASSWORD = "authentication {\n auth_type PASS\n auth_pass x\n}"
 PEER = "unicast_peer {\n 10.0.0.3\n}"
 STRICT = "vrrp_strict"
+TRACKED = """
+vrrp_script x {
+    script /usr/bin/true
+}
+vrrp_track_process x {
+    process "/opt/a b" -c "d e"
+}
+track_file x {
+    file /run/x
+}
+bfd_instance x {
+    neighbor_ip 10.0.0.3
+}
+"""
 
 
 @pytest.mark.parametrize(
@@ -152,7 +166,50 @@ def test_two_instances_with_one_vrid_on_one_interface(tmp_path, first, second, s
 
 @pytest.mark.parametrize("kind", ["interface", "script", "process", "file", "bfd", "service"])
 def test_a_tracked_weight_out_of_range_is_reported_and_limited(tmp_path, kind):
-    result = load_text(tmp_path, TEXT.format("", f"track_{kind} {{\n x weight -300 reverse\n}}"))
+    result = load_text(tmp_path, TRACKED + TEXT.format("", f"track_{kind} {{\n x weight -300 reverse\n}}"))
     (tracked,) = getattr(result.config.vrrp_instances["A"], f"track_{kind}")
     assert (tracked.name, tracked.weight, tracked.reverse) == ("x", -253 if kind == "bfd" else -254, True)
     assert any("-300" in each.summary for each in result.diagnostics)
+
+
+@pytest.mark.parametrize("kind", ["script", "process", "file", "bfd"])
+def test_an_object_below_its_instance_is_not_tracked(tmp_path, kind):
+    result = load_text(tmp_path, TEXT.format("", f"track_{kind} {{\n x\n}}") + TRACKED)
+
+    assert getattr(result.config.vrrp_instances["A"], f"track_{kind}") == ()
+    assert any("define it above this block" in each.summary for each in result.diagnostics)
+
+
+def test_a_quoted_word_of_a_process_stays_one(tmp_path):
+    tracker = load_text(tmp_path, TRACKED).config.vrrp_processes["x"]
+
+    assert (tracker.process, tracker.arguments) == ("/opt/a b", ("-c", "d e"))
+
+
+def test_numbers_with_a_tail_keep_their_digits(tmp_path):
+    script = "vrrp_script s {\n script /usr/bin/true\n fall 60;\n weight -30; reverse\n}\n"
+    config = load_text(tmp_path, script + TEXT.format("", "garp_master_refresh 60s")).config
+
+    found = config.vrrp_scripts["s"]
+    assert (found.fall, found.weight, found.reverse) == (60, -30, True)
+    assert config.vrrp_instances["A"].garp_master_refresh == 60
+
+
+WEIGHTED = "track_script {\n x weight -20\n}"
+GROUP = "vrrp_sync_group G {\n group {\n A\n B\n }\n}\n"
+SERVICE = "virtual_server 192.0.2.1 80 {{\n{}\nreal_server 10.0.0.1 80 {{\nTCP_CHECK {{\n{}\n}}\n}}\n}}\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        (TEXT.format("", PASSWORD.replace("pass x", "pass twelve-signs")), "its first 8 characters are used"),
+        (TRACKED + TEXT.format("", f"priority 255\n{WEIGHTED}"), "weights need priorities below 255"),
+        (TRACKED + GROUP + TEXT.format("", WEIGHTED) + OTHER, "track it in the group G"),
+        (TEXT.format("lvs_id a", ""), "write `router_id`"),
+        (SERVICE.format("nat_mask 255.0.0.0", ""), "remove the line"),
+        (SERVICE.format("", "nb_get_retry 3"), "write `retry`"),
+    ],
+)
+def test_common_mistakes_get_a_remedy(tmp_path, text, remedy):
+    assert remedy in repr(load_text(tmp_path, text).diagnostics)

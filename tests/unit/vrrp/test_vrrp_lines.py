@@ -71,7 +71,8 @@ def test_address_lines(text: str, expected: VirtualAddress) -> None:
     ("text", "used"),
     [
         ("192.0.2.1/33", address("192.0.2.1", 32)),
-        ("192.0.2.1/24x", address("192.0.2.1", 32)),
+        ("192.0.2.1/24x", address("192.0.2.1", 24)),
+        ("192.0.2.1/33;", address("192.0.2.1", 32)),
         ("192.0.2.1/31 brd +", address("192.0.2.1", 31)),
         ("192.0.2.1/24 foo bar label eth0:1", address("192.0.2.1", 24, label="eth0:1")),
         ("192.0.2.1/24 scope foo", address("192.0.2.1", 24)),

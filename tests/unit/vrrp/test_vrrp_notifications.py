@@ -136,3 +136,27 @@ async def test_a_script_that_keeps_running_does_not_hold_back_that_of_a_fault(no
     made.on_state(state("FAULT"))
     await asyncio.sleep(0.6)
     assert notifier.scripts.started == [("/m",), ("/b",)]
+
+
+async def test_scripts_of_a_master_do_not_run_after_its_end(notifier):
+    made = notifications(notifier, notify_master=MASTER, notify_master_rx_lower_pri=ANY)
+    made.on_state(state("MASTER"))
+    for _ in range(9):
+        made.on_lower_priority(LowerPriorityReceived("V", 100))
+    notifier.scripts.end()
+    made.on_lower_priority(LowerPriorityReceived("V", 100))
+
+    made.on_state(state("FAULT"))
+    notifier.scripts.end()
+
+    assert notifier.scripts.started == [MASTER.argv, ANY.argv]
+
+
+async def test_notify_backup_still_runs_if_a_fault_without_a_script_follows(notifier):
+    made = notifications(notifier, notify_master=MASTER, notify_backup=BACKUP)
+    for name in ("MASTER", "BACKUP", "FAULT"):
+        made.on_state(state(name))
+
+    notifier.scripts.end()
+
+    assert notifier.scripts.started == [MASTER.argv, BACKUP.argv]

@@ -90,9 +90,14 @@ def test_processes_match_by_name_or_by_command_line() -> None:
         return count_processes(ProcessTracker(process=process, **settings), PROCESSES)
 
     assert count("/usr/sbin/nginx") == 2
-    assert count("/usr/sbin/nginx", full_command=True) == 0
-    assert count("/usr/sbin/nginx -g", param_match="initial") == 1
-    assert count("/usr/sbin/nginx -g daem", param_match="partial") == 1
+    assert count("/usr/sbin/nginx", full_command=True) == 1
+    assert count("nginx: worker", full_command=True) == 1
+    assert count("/usr/sbin/nginx", param_match="") == 0
+    assert count("/usr/sbin/nginx", arguments=("-g",)) == 0
+    assert count("/usr/sbin/nginx", arguments=("-g", "daemon off;")) == 1
+    assert count("/usr/sbin/nginx", arguments=("-g",), param_match="partial") == 1
+    assert count("/usr/sbin/nginx", arguments=("-g", "daem"), param_match="partial") == 0
+    assert count("/usr/sbin/nginx", arguments=("-g", "daem"), param_match="initial") == 1
     assert count("sh") == 1
 
 

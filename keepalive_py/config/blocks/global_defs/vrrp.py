@@ -23,8 +23,8 @@ __all__ = ["VrrpSettings"]
 
 ERROR: Final[dict[str, Any]] = {"on_missing": OnMissingValue.ERROR}
 UNSET_ERROR: Final[dict[str, Any]] = {"default": None, "on_missing": OnMissingValue.ERROR}
-DELAY: Final = Integer(0, 4294)
-COUNT: Final = Integer(1, 2**31 - 1)
+DELAY: Final = Integer(0, 4294, lenient=True)
+COUNT: Final = Integer(1, 2**31 - 1, lenient=True)
 PAUSE: Final = Seconds(0.000001, 4294)
 
 
@@ -52,7 +52,7 @@ class VrrpSettings:
         doc="Do not report interfaces of VRRP that are missing; they may appear later.",
     )
     vrrp_version: int = keyword(
-        "vrrp_version", Integer(2, 3), default=2, doc="Version of VRRP for instances with IPv4."
+        "vrrp_version", Integer(2, 3, lenient=True), default=2, doc="Version of VRRP for instances with IPv4."
     )
     vrrp_mcast_group4: Address | None = keyword(
         "vrrp_mcast_group4", IpAddress(), default=None, check=multicast(Family.INET),
@@ -83,7 +83,7 @@ class VrrpSettings:
         doc="Default of garp_lower_prio_delay.",
     )
     vrrp_garp_lower_prio_repeat: int | None = keyword(
-        "vrrp_garp_lower_prio_repeat", Integer(0, 2**31 - 1), default=None,
+        "vrrp_garp_lower_prio_repeat", Integer(0, 2**31 - 1, lenient=True), default=None,
         default_text="that of vrrp_garp_master_repeat", doc="Default of garp_lower_prio_repeat.",
     )  # fmt: skip
     vrrp_garp_interval: float = keyword(
@@ -101,7 +101,10 @@ class VrrpSettings:
         **UNSET_ERROR,
     )  # fmt: skip
     vrrp_down_timer_adverts: int = keyword(
-        "vrrp_down_timer_adverts", Integer(1, 100), default=3, doc="Default of down_timer_adverts."
+        "vrrp_down_timer_adverts",
+        Integer(1, 100, lenient=True),
+        default=3,
+        doc="Default of down_timer_adverts.",
     )
     vrrp_lower_prio_no_advert: bool = keyword(
         "vrrp_lower_prio_no_advert", Switch(), default=False, doc="Default of lower_prio_no_advert."
@@ -187,7 +190,7 @@ class VrrpSettings:
     )
     vrrp_rt_priority: int | None = keyword(
         "vrrp_rt_priority",
-        Integer(1, 99, clamp=True),
+        Integer(1, 99, lenient=True, clamp=True),
         **UNSET_ERROR,
         default_text="10",
         doc="Realtime priority of the VRRP process.",

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.tracking import BFD_LINES, TRACK_LINES, TrackedName
+from keepalive_py.config.language.diagnostics import Severity
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Script, ScriptLine, Switch
 from keepalive_py.dataclasses import dataclass
@@ -90,6 +92,35 @@ SCRIPT_FIELDS: Final = (
 TRACK_FIELDS: Final = tuple(
     f"track_{kind}" for kind in ("interface", "script", "process", "file", "bfd", "service")
 )
+# The block that defines a tracked object, and the field of the configuration that has them.
+DEFINITIONS: Final = {
+    "track_script": ("vrrp_script", "vrrp_scripts"),
+    "track_process": ("vrrp_track_process", "vrrp_processes"),
+    "track_file": ("track_file", "track_files"),
+    "track_bfd": ("bfd_instance", "bfd_instances"),
+}
+
+
+def finish_trackers(draft: Draft) -> None:
+    """Keep the first line for each object that is defined above the block, as keepalived does."""
+    assert draft.parent is not None
+    join_blocks(draft, *TRACK_FIELDS)
+    for field in TRACK_FIELDS:
+        kind, definitions = DEFINITIONS.get(field, ("", ""))
+        defined, kept = draft.parent.values.get(definitions, ()), dict[str, TrackedName]()
+        for entry in draft.values.get(field, ()):
+            if entry.name in kept:
+                text = f"`{entry.name}` is tracked twice: remove the second line, which is ignored"
+            elif kind and entry.name not in defined:
+                close = nearest(entry.name, list(defined))
+                hint = f"did you mean `{close}`?" if close else "define it above this block"
+                text = f"there is no {kind} `{entry.name}`, so it is not tracked; {hint}"
+            else:
+                kept[entry.name] = entry
+                continue
+            draft.report("vrrp-consistency", f"{draft.title}: {text}", field=field, severity=Severity.WARNING)
+        if field in draft.values:
+            draft.values[field] = list(kept.values())
 
 
 def join_blocks(draft: Draft, *names: str) -> None:

@@ -14,7 +14,7 @@ from keepalive_py.config.blocks.vrrp.authentication import (
     HmacAuthentication,
     check_authentication,
 )
-from keepalive_py.config.blocks.vrrp.common import SCRIPT, TRACK_FIELDS, StateKeywords, join_blocks
+from keepalive_py.config.blocks.vrrp.common import SCRIPT, StateKeywords, finish_trackers, join_blocks
 from keepalive_py.config.blocks.vrrp.interface_lines import (
     ExtraGratuitous,
     ExtraGratuitousLine,
@@ -59,8 +59,9 @@ __all__ = ["Ipvlan", "VirtualMac", "VrrpInstance"]
 NEWER: Final = "after 2.2.7"
 OWNER: Final = 255
 ADDRESS_LINES: Final = Lines(AddressLine(), list_of)
-COUNT: Final = Integer(1, 2**31 - 1)
-DELAY: Final = Integer(0, 4294)
+DEFAULT_PRIORITY: Final = 100
+COUNT: Final = Integer(1, 2**31 - 1, lenient=True)
+DELAY: Final = Integer(0, 4294, lenient=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +163,7 @@ class GratuitousKeywords:
     )
     garp_lower_prio_repeat: int | None = keyword(
         "garp_lower_prio_repeat",
-        Integer(0, 2**31 - 1),
+        Integer(0, 2**31 - 1, lenient=True),
         default=None,
         default_text="that of vrrp_garp_lower_prio_repeat",
         doc="Gratuitous ARPs in a burst after an advert with a lower priority.",
@@ -238,7 +239,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     )  # fmt: skip
     version: int | None = keyword(
         "version",
-        Integer(2, 3),
+        Integer(2, 3, lenient=True),
         default=None,
         default_text="that of vrrp_version; for IPv6 3",
         doc="Version of VRRP.",
@@ -320,7 +321,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     )
     down_timer_adverts: int | None = keyword(
         "down_timer_adverts",
-        Integer(1, 100),
+        Integer(1, 100, lenient=True),
         default=None,
         default_text="that of vrrp_down_timer_adverts",
         doc="Missed adverts before a takeover.",
@@ -432,8 +433,9 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         values["written"] = frozenset(draft.written)
         join_blocks(
             draft, "virtual_addresses", "excluded_addresses", "virtual_routes", "virtual_rules",
-            "unicast_peers", *TRACK_FIELDS,
+            "unicast_peers",
         )  # fmt: skip
+        finish_trackers(draft)
         values["accept"] = not values.get("no_accept", False)
         _set_family(draft)
         check_authentication(draft)
@@ -483,3 +485,7 @@ def _check_tracking(draft: Draft) -> None:
                 "untracked-route", f"keepalived 2.2.7 does not track `{route.text}`: it has no `dev`",
                 field="virtual_routes", severity=Severity.WARNING,
             )  # fmt: skip
+
+
+def priority_of(instance: VrrpInstance) -> int:
+    return instance.priority or (OWNER if instance.state == "MASTER" else DEFAULT_PRIORITY)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import Any, Final, TypeVar
 
@@ -75,8 +76,10 @@ class OptionReader:
         text, slash, length = self.word.partition("/")
         address = literal_address(text, self.index)
         if slash and not (length.isascii() and length.isdigit() and int(length) <= address.max_prefixlen):
-            self.report(f"`{length}` is not a prefix length", f"/{address.max_prefixlen} is used")
-            length = ""
+            digits = re.match("[0-9]{0,3}(?![0-9])", length)
+            used = digits[0] if digits and digits[0] and int(digits[0]) <= address.max_prefixlen else ""
+            self.report(f"`{length}` is not a prefix length", f"/{used or address.max_prefixlen} is used")
+            length = used
         return ip_interface(f"{address}/{length or address.max_prefixlen}")
 
     def invalid(self, expected: str) -> BadValue:

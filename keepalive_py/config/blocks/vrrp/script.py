@@ -58,13 +58,13 @@ class TrackScript:
     reverse: bool = False
     rise: int = keyword(
         "rise",
-        Integer(1, 2**31 - 1),
+        Integer(1, 2**31 - 1, lenient=True),
         default=1,
         doc="Consecutive successes until the script counts as successful.",
     )
     fall: int = keyword(
         "fall",
-        Integer(1, 2**31 - 1),
+        Integer(1, 2**31 - 1, lenient=True),
         default=1,
         doc="Consecutive failures until the script counts as failed.",
     )

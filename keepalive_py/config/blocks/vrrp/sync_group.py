@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from keepalive_py.config.blocks.vrrp.common import TRACK_FIELDS, StateKeywords, join_blocks
+from keepalive_py.config.blocks.vrrp.common import StateKeywords, finish_trackers, join_blocks
 from keepalive_py.config.blocks.vrrp.tracking import list_of
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
@@ -37,6 +37,7 @@ class SyncGroup(StateKeywords):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         draft.values["name"] = draft.head
-        join_blocks(draft, "members", *TRACK_FIELDS)
+        join_blocks(draft, "members")
+        finish_trackers(draft)
         if not draft.values.get("members"):
             draft.refuse("empty-group", f"vrrp_sync_group {draft.head} has no instances: it is left out")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.track_file import WeightLine
@@ -12,7 +13,6 @@ from keepalive_py.config.schema.declarations import (
     Draft,
     Keyword,
     Kind,
-    OnMissingValue,
     extra_keyword,
     keyword,
 )
@@ -22,7 +22,7 @@ from keepalive_py.config.schema.value_types import (
     Lines,
     Report,
     Seconds,
-    Text,
+    only_word,
     words_of,
 )
 from keepalive_py.dataclasses import dataclass, field
@@ -56,11 +56,11 @@ class TrackLine(Kind):
         if words[0] != "weight" or len(words) < 2:
             raise BadValue(
                 f"`{words[0]}` is not an option of a tracked object",
-                expected="weight N", word=1, used=TrackedName(name),
+                expected="weight N", word=1, notes=(f"{name} is not tracked, as in keepalived",),
             )  # fmt: skip
         reverse = {"reverse": True, "noreverse": False}.get(words[2]) if len(words) > 2 else None
         try:
-            weight = Integer(-self.max_weight, self.max_weight, clamp=True).read(words[1], 2)
+            weight = Integer(-self.max_weight, self.max_weight, lenient=True, clamp=True).read(words[1], 2)
         except BadValue as error:
             if isinstance(error.used, int):  # it stands for the number, and the block needs a whole line
                 error.used = TrackedName(name, error.used, reverse)
@@ -89,11 +89,43 @@ TRACK_LINES: Final = Lines(TrackLine(), list_of)
 BFD_LINES: Final = Lines(TrackLine(max_weight=MAX_WEIGHT - 1), list_of)
 
 
+@dataclass(frozen=True, slots=True)
+class CommandLine(Kind):
+    """All words of the line. A quoted one stays one."""
+
+    name: str = "text [argument ...]"
+
+    def parse(self, line: LogicalLine) -> tuple[str, ...]:
+        return only_word(line, "a program"), *(word.text for word in line.words[2:])
+
+    def write(self, value: tuple[str, ...]) -> str:
+        return words_of(*value)
+
+
+@dataclass(frozen=True, slots=True)
+class ParamMatch(Kind):
+    """Without a word the value is ""."""
+
+    name: str = "[initial | partial]"
+
+    def parse(self, line: LogicalLine) -> str:
+        text = line.text(1) or ""
+        if text not in ("", "initial", "partial"):
+            raise BadValue(f"`{text}` is not a way to match", expected="initial, partial or nothing")
+        return text
+
+    def write(self, value: str) -> str:
+        return value
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessTracker:
     """A process whose presence changes VRRP priorities. Times are in seconds."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
+        extra_keyword(
+            "process", CommandLine(), into="command", doc="Name or path of the program, and its arguments."
+        ),
         extra_keyword(
             "weight",
             WeightLine(),
@@ -107,18 +139,21 @@ class ProcessTracker:
     )
 
     name: str = ""
-    process: str = keyword("process", Text(), default="", doc="Path of the program, and its arguments.")
+    process: str = ""
     arguments: tuple[str, ...] = ()
     param_match: str | None = keyword(
-        "param_match", Text(), default=None, on_missing=OnMissingValue.QUIET,
-        doc="How arguments are compared: exactly, `initial` or `partial`.",
+        "param_match", ParamMatch(), default=None,
+        doc="With `partial` more arguments may follow; with `initial` the last one may also be longer. "
+        "Alone: there are no others.",
     )  # fmt: skip
     weight: int = 0
     reverse: bool = False
-    quorum: int = keyword("quorum", Integer(1, 65535), default=1, doc="Number of processes that must run.")
+    quorum: int = keyword(
+        "quorum", Integer(1, 65535, lenient=True), default=1, doc="Number of processes that must run."
+    )
     quorum_max: int | None = keyword(
         "quorum_max",
-        Integer(0, 65535),
+        Integer(0, 65535, lenient=True),
         default=None,
         default_text="no limit",
         doc="Largest number of processes that may run.",
@@ -142,11 +177,18 @@ class ProcessTracker:
     )
     where: Span | None = field(default=None, compare=False)
 
+    def extra_values(self) -> Iterator[tuple[str, Any]]:
+        yield "process", (self.process, *self.arguments)
+        if (self.weight, self.reverse) != (0, False):
+            yield "weight", (self.weight, self.reverse)
+
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         values = draft.values
         values["name"] = draft.head
         values["weight"], values["reverse"] = values.get("weight_line", (0, False))
+        command = values.get("command", ("",))
+        values["process"], values["arguments"] = command[0], command[1:]
         for name in ("terminate_delay", "fork_delay"):
             values.setdefault(name, values.get("delay", 0.0))
         if not values.get("process"):

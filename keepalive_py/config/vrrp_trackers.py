@@ -1,0 +1,96 @@
+"""Which tracked objects count for a VRRP instance, and with which weight, by the rules of keepalived. Pure.
+
+The members of a sync group should have one priority, and the owner of an address always has 255. So some of
+their own weights do not count. Those of the group count for all members, unless one is an owner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from keepalive_py.config.blocks.vrrp.common import DEFINITIONS, TRACK_FIELDS, StateKeywords
+from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
+from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
+from keepalive_py.config.model import Config
+
+__all__ = ["cleared_weights", "ignored_weights", "trackers_of"]
+
+ALWAYS_WEIGHTED: Final = ("interface", "process")
+DEFAULT_FILE_WEIGHT: Final = 1
+NO_OWNER: Final = "weights need priorities below 255"
+
+
+class Tracker(NamedTuple):
+    kind: str
+    name: str
+    weight: int
+    reverse: bool
+
+
+def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> list[Tracker]:
+    """Of an object that both track, the weight of the group counts, unless the instance has none."""
+    own = _written(instance, config)
+    if _restriction(instance, group):
+        own = filter(None, map(_restricted, own))
+    found = {tracker[:2]: tracker for tracker in own}
+    if group is not None:
+        has_owner = _has_owner(group, config)
+        for tracker in _written(group, config):
+            if tracker[:2] not in found or found[tracker[:2]].weight:
+                found[tracker[:2]] = tracker._replace(weight=0) if has_owner else tracker
+    return list(found.values())
+
+
+def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[str]:
+    """Yield what happens to each weight that does not count as it is written."""
+    group = next((each for each in config.vrrp_groups.values() if instance.name in each.members), None)
+    reason = _restriction(instance, group)
+    for tracker in _written(instance, config) if reason else ():
+        used = _restricted(tracker)
+        if used != tracker:
+            effect = "is ignored, because it has a weight" if used is None else "counts as with weight 0"
+            yield f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}"
+
+
+def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
+    for tracker in _written(group, config) if _has_owner(group, config) else ():
+        if tracker.weight:
+            yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {NO_OWNER}"
+
+
+def _restriction(instance: VrrpInstance, group: SyncGroup | None) -> str:
+    """Return the remedy if the instance's own weights are restricted."""
+    if group is not None and not group.tracking_weight:
+        return f"track it in the group {group.name}, or give that sync_group_tracking_weight"
+    return NO_OWNER if priority_of(instance) == OWNER else ""
+
+
+def _restricted(tracker: Tracker) -> Tracker | None:
+    if not tracker.weight or tracker.kind in ALWAYS_WEIGHTED:
+        return tracker
+    is_default = tracker.kind == "file" and tracker.weight == DEFAULT_FILE_WEIGHT
+    return tracker._replace(weight=0) if is_default else None
+
+
+def _has_owner(group: SyncGroup, config: Config) -> bool:
+    members = (config.vrrp_instances.get(name) for name in group.members)
+    return any(member is not None and priority_of(member) == OWNER for member in members)
+
+
+def _written(block: StateKeywords, config: Config) -> Iterator[Tracker]:
+    """Yield the lines of a block, with the defaults of each object's own block."""
+    for field in TRACK_FIELDS:
+        for entry in getattr(block, field):
+            weight, reverse = 0, False
+            if field in DEFINITIONS:
+                definition = getattr(config, DEFINITIONS[field][1]).get(entry.name)
+                if definition is None:
+                    continue
+                weight, reverse = definition.weight, definition.reverse
+            yield Tracker(
+                field.removeprefix("track_"),
+                entry.name,
+                weight if entry.weight is None else entry.weight,
+                reverse if entry.reverse is None else entry.reverse,
+            )
