@@ -60,7 +60,7 @@ class Programs:
         names = {
             tracker.process
             for block, tracker in trackers.items()
-            if name in (block, tracker.process, os.path.basename(tracker.process.partition(" ")[0]))
+            if name in (block, tracker.process, os.path.basename(tracker.process))
         }
         if not names:
             require_name("vrrp_track_process", name, trackers)
@@ -72,12 +72,13 @@ class Programs:
 
     def command_lines(self) -> list[tuple[str, list[str]]]:
         """Return as many processes of each kind as their quorum asks for."""
-        counts: dict[str, int] = {}
+        counts: dict[tuple[str, ...], int] = {}
         for tracker in self.config.vrrp_processes.values():
-            if tracker.process.strip() and tracker.process not in self.dead_processes:
-                counts[tracker.process] = max(counts.get(tracker.process, 0), tracker.quorum)
+            if tracker.process not in self.dead_processes:
+                command = tracker.process, *tracker.arguments
+                counts[command] = max(counts.get(command, 0), tracker.quorum)
         return [
-            (os.path.basename(command.split()[0])[:NAME_LENGTH], command.split())
+            (os.path.basename(command[0])[:NAME_LENGTH], list(command))
             for command, count in counts.items()
             for _ in range(count)
         ]

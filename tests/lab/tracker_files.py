@@ -54,8 +54,10 @@ def unit(choose, number):
         tail = sometimes(";", "x", odds=4)
         return f"weight {choose([0, 1, 7, -20, 40])}{tail}{sometimes(' reverse')}"
 
-    def tracks():
-        for kind, name in (("script", f"s{number}"), ("file", f"f{number}"), ("interface", "link0")):
+    def tracks(script):
+        """Group and members have different scripts: with the same one, keepalived 2.4.3 may never start
+        them."""
+        for kind, name in (("script", f"{script}{number}"), ("file", f"f{number}"), ("interface", "link0")):
             if choose([True, False]):
                 line = f"{name} {sometimes('weight=5', 'weight', usual=choose(['', weight()]), odds=6)}"
                 yield f"track_{kind} {{\n{line}\n{sometimes(f'{name} weight 3', odds=8)}\n}}\n"
@@ -63,16 +65,19 @@ def unit(choose, number):
     def instance(vrid):
         priority = choose([100, 100, 100, 10, 250, 255])
         head = f"vrrp_instance i{vrid} {{\ninterface eth0\nvirtual_router_id {vrid}\npriority {priority}\n"
-        return f"{head}advert_int 0.1\nvirtual_ipaddress {{\n192.0.2.{vrid}\n}}\n{''.join(tracks())}}}\n"
+        return f"{head}advert_int 0.1\nvirtual_ipaddress {{\n192.0.2.{vrid}\n}}\n{''.join(tracks('s'))}}}\n"
 
-    script = f'vrrp_script s{number} {{\nscript "/usr/bin/test -e HOME/good"\n{choose(["", weight()])}\n}}\n'
+    command = 'script "/usr/bin/test -e HOME/good"'
+    script = "".join(
+        f"vrrp_script {name}{number} {{\n{command}\n{choose(['', weight()])}\n}}\n" for name in "st"
+    )
     file = f"track_file f{number} {{\nfile HOME/number\n{choose(['', weight()])}\n}}\n"
     blocks = [instance(number)]
     if choose([True, False]):
         members = (
             f"group {{\ni{number}\ni{number + 1}\n}}\n{sometimes('sync_group_tracking_weight', odds=2)}\n"
         )
-        group = f"vrrp_sync_group g{number} {{\n{members}{''.join(tracks())}}}\n"
+        group = f"vrrp_sync_group g{number} {{\n{members}{''.join(tracks('t'))}}}\n"
         blocks.insert(choose([0, 1]), group)
         blocks.append(instance(number + 1))
     return "".join(sometimes([*blocks, script, file], usual=[script, file, *blocks], odds=9))

@@ -506,11 +506,11 @@ add("vrrp_script", "vrrp 2", SCRIPTED, SCRIPT, {
 })  # fmt: skip
 PROCESS = "vrrp_track_process N#"
 WATCHED = instance("track_process { N# }") + f"{PROCESS} {{ process waiting; weight 10 }}"
-COMMAND = WATCHED.replace("process waiting", 'process "/run/lab/bin/waiting 10"')
+COMMAND = WATCHED.replace("process waiting", "process /run/lab/bin/waiting 10")
 LATER = "no process comes or goes here"
 add("vrrp_track_process", "vrrp 2", WATCHED, PROCESS, {
     "process": V("waiting", "absent", "waiting"),
-    "param_match": V("partial", "initial", context=COMMAND, inner="full_command"),
+    "param_match": V("initial", "partial", context=COMMAND, inner="full_command"),
     "quorum": V(3, 2),
     "quorum_max": V(1, 2),
     "terminate_delay": V(1, 2, unseen=LATER),
