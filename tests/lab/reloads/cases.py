@@ -516,7 +516,7 @@ add("vrrp_track_process", "vrrp 2", WATCHED, PROCESS, {
     "terminate_delay": V(1, 2, unseen=LATER),
     "fork_delay": V(1, 2, unseen=LATER),
     "delay": V(1, 2, unseen=LATER),
-    "full_command": V(context=WATCHED.replace("process waiting", "process /run/lab/bin/waiting")),
+    "full_command": V(),
     "weight": V(10, 20),
 })  # fmt: skip
 add("track_file", "vrrp 2", instance("track_file { N# }"), "track_file N#", {
