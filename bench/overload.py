@@ -21,8 +21,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from isolated import isolate
-from keepalive_py.control.client import Client
 from sites import CPUCLOCK_SCHED, VICTIMS, Site, wait_until, workshop
+
+from keepalive_py.cli.client import Client
 
 INTERVAL, TIMEOUT = 5.0, 3.0  # seconds
 

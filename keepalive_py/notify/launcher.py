@@ -63,6 +63,7 @@ class ScriptRun:
         self._ended = ended
         self._waiting = list(script.then)
         self._is_killed = False
+        self.failure = ""
         self._start(script)
 
     def _start(self, script: Script) -> None:
@@ -74,17 +75,18 @@ class ScriptRun:
 
     def _on_exit(self, script: Script, outcome: Outcome) -> None:
         if not self._is_killed:
-            log_failure(script, outcome)
+            self.failure = log_failure(script, outcome)
         while self._waiting and not self._is_killed:
             script = self._waiting.pop(0)
             try:
                 return self._start(script)
             except (ProbeFailed, LocalProbeError) as error:
-                log_failure(script, error)
+                self.failure = log_failure(script, error)
         return self._ended()
 
 
-def log_failure(script: Script, outcome: Outcome) -> None:
+def log_failure(script: Script, outcome: Outcome) -> str:
+    """Return how the script has failed, or ""."""
     if not isinstance(outcome, Exit):
         how = str(outcome)
     elif outcome.signal is not None:
@@ -92,5 +94,6 @@ def log_failure(script: Script, outcome: Outcome) -> None:
     elif outcome.status:
         how = f"exit status {outcome.status}"
     else:
-        return
+        return ""
     log.warn_ratelimited(f"Script `{' '.join(script.argv)}` failed: {how}")
+    return how

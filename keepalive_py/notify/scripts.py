@@ -25,7 +25,9 @@ class LaunchFailed(Exception):
 
 
 class Running(Protocol):
-    """A started process."""
+    """A started process. `failure` says how it has failed, once it has ended; "": it has not."""
+
+    failure: str
 
     def kill(self, number: signal.Signals) -> None: ...
 

@@ -93,6 +93,8 @@ def require_name(kind: str, name: str, known: Collection[str]) -> None:
 class SimulatedRun:
     """A script that ends after `seconds`, or None: when it is killed."""
 
+    failure = ""
+
     def __init__(self, on_exit: Callable[[], None], seconds: float | None = 0.0) -> None:
         self._on_exit: Callable[[], None] | None = on_exit
         loop = asyncio.get_running_loop()

@@ -22,6 +22,7 @@ from keepalive_py.system import identity, late_imports, log, succession
 from keepalive_py.system.process import OwnProcess
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.advert_problems import advert_problems
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.handover import load_masters, save_masters
 from keepalive_py.vrrp.host import VrrpHost
@@ -45,7 +46,6 @@ STATUS_DELAY: Final = 0.1  # s after a change; many instances may change togethe
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
 STATUS_TIMEOUT: Final = 0.5  # s for which a reader waits
 DUMP_TIMEOUT: Final = 10.0  # s
-REFUSAL_TIME: Final = 30.0  # s for which a refused advert is a problem
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 
 
@@ -267,12 +267,8 @@ class VrrpComponent(Component):
             if faults:
                 remedy = "mend the cause; the instance returns by itself"
                 yield Problem("vrrp_fault", "cannot become master", where, "; ".join(faults.values()), remedy)
-            refused = status.get("refused_advert")
-            if refused and time.time() - refused["at"] < REFUSAL_TIME:
-                what = "refuses adverts, so there may be two masters"
-                remedy = "give the instance the same settings on all nodes"
-                evidence = f"from {refused['address']}: {refused['reason']}"
-                yield Problem("vrrp_advert_refused", what, where, evidence, remedy)
+            yield from advert_problems(status, where)
+        yield from self._notifications.problems()
 
     def _addresses_by_instance(self, *, only_tracked: bool = False) -> dict[str, list[Address]]:
         return {

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.common import StateKeywords
@@ -23,6 +23,7 @@ from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed, Running
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.problem import Problem
 from keepalive_py.system.subprocesses import script_environment
 from keepalive_py.vrrp import messages
 
@@ -42,7 +43,8 @@ Warn = Callable[[str], None]
 
 @dataclass(slots=True)
 class ScriptQueue:
-    """The scripts of one instance or group. Each entry has those of one state."""
+    """The scripts of one instance or group. Each entry has those of one state. `failures` has the scripts of
+    the present state whose last run has failed; they run again after `retry` seconds."""
 
     launch: Launch
     warn: Warn
@@ -54,6 +56,10 @@ class ScriptQueue:
     max_wait: float = MAX_WAIT
     started: int = 0  # number of scripts
     started_at: float = 0.0
+    of_state: tuple[Script, ...] = ()
+    failures: dict[Script, str] = field(default_factory=dict)
+    retry: float | None = None
+    retry_timer: asyncio.TimerHandle | None = None
 
     def enter(self, scripts: list[Script], *, is_master: bool) -> None:
         """Run the scripts of a new state after the present ones. Those that wait are dropped, but a state
@@ -61,6 +67,7 @@ class ScriptQueue:
         if scripts or is_master != self.is_master:
             self.waiting.clear()
         self.is_master, self.max_wait = is_master, MAX_WAIT if is_master else URGENT_WAIT
+        self.of_state, self.failures = tuple(scripts), {}
         self.add(scripts)
 
     def add(self, scripts: list[Script]) -> None:
@@ -95,19 +102,41 @@ class ScriptQueue:
         number = self.started = self.started + 1
         self.started_at = asyncio.get_running_loop().time()
 
+        of_state, running = self.of_state, None
+
         def on_exit() -> None:
+            if of_state is self.of_state:
+                self._note_result(script, "" if running is None else running.failure)
             if number == self.started:
                 self._run_next()
 
         try:
             self.is_running = True
-            self.launch(script, on_exit)
+            running = self.launch(script, on_exit)
         except LaunchFailed as failure:
             self.is_running = False
             self.warn(f"Call of script {script.command} failed: {failure}")
+            self._note_result(script, str(failure))
         else:
             if self.is_running:
                 self._set_timer()
+
+    def _note_result(self, script: Script, failure: str) -> None:
+        if failure and script in self.of_state:
+            self.failures[script] = failure
+            self.plan_retry()
+        else:
+            self.failures.pop(script, None)
+
+    def plan_retry(self) -> None:
+        """Follow `retry` and `failures`."""
+        if self.retry_timer is not None:
+            self.retry_timer.cancel()
+        if self.retry is not None and self.failures:
+            of_state, loop = self.of_state, asyncio.get_running_loop()
+            self.retry_timer = loop.call_later(
+                self.retry, lambda: self.add(list(self.failures) if of_state is self.of_state else [])
+            )
 
 
 class Notifications:
@@ -125,6 +154,23 @@ class Notifications:
         """Use the scripts of `config`. Those of removed instances still report their end."""
         self._former = dict(self.config.vrrp_instances)
         self.config = config
+        for (kind, name), queue in self._queues.items():
+            block = self._block(kind, name)
+            if block is None:
+                queue.failures = {}
+            queue.retry = None if block is None else block.notify_retry
+            queue.plan_retry()
+
+    def _block(self, kind: str, name: str) -> StateKeywords | None:
+        return (self.config.vrrp_instances if kind == "INSTANCE" else self.config.vrrp_groups).get(name)
+
+    def problems(self) -> Iterator[Problem]:
+        for (kind, name), queue in self._queues.items():
+            remedy = "mend the script" + ("" if queue.retry else " and run it; notify_retry would repeat it")
+            for script, failure in queue.failures.items() if self._block(kind, name) else ():
+                where = f"{'vrrp_instance' if kind == 'INSTANCE' else 'vrrp_sync_group'} {name}"
+                what = "the notify script of the present state has failed"
+                yield Problem("vrrp_notify_failed", what, where, f"{script.command}: {failure}", remedy)
 
     def repeat_states(self, instances: Mapping[str, Mapping[str, Any]]) -> None:
         """Write the states to the FIFO after a reload. As in keepalived, masters are left out."""
@@ -161,7 +207,9 @@ class Notifications:
     def _notify(self, kind: str, name: str, block: StateKeywords, state: str, priority: int) -> None:
         self._write(kind, name, state, priority)
         scripts = list(scripts_for(block, kind, name, state, priority))
-        self._queue(kind, name).enter(scripts, is_master=state == "MASTER")
+        queue = self._queue(kind, name)
+        queue.retry = None if state in ("STOP", "DELETED") else block.notify_retry
+        queue.enter(scripts, is_master=state == "MASTER")
         self._send_mail(kind, name, block, state)
 
     def _queue(self, kind: str, name: str) -> ScriptQueue:

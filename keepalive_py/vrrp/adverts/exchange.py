@@ -51,7 +51,7 @@ class AdvertExchange:
         self.errors: Counter[str] = Counter()  # of all routers
         self._interfaces = interfaces
         self._notify = notify
-        self._transport = Transport(self._on_packet, self._on_repeated, log.warn_ratelimited, open_socket)
+        self._transport = Transport(self._on_packet, self._on_repeated, open_socket)
         self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}
         self._logged = LogOnce(REMARK_INTERVAL)
 
@@ -75,7 +75,8 @@ class AdvertExchange:
         if port.sender is None or port.writer is None:
             return
         port.sequence = port.writer.next_sequence(max(port.sequence, port.reader.sequence))
-        if self._transport.send(port.sender, port.writer, priority, port.sequence):
+        port.send_errors = self._transport.send(port.sender, port.writer, priority, port.sequence)
+        if len(port.send_errors) < len(port.writer.destinations):
             port.router.statistics.advert_sent += 1
             port.router.statistics.pri_zero_sent += priority == 0
 
@@ -112,7 +113,8 @@ class AdvertExchange:
             # The socket of a VMAC also gets the adverts for the other routers of its interface.
             self.errors["vrid_err"] += not any(router_id in each for each in self._by_endpoint.values())
             if self.logs_unknown_routers and self._logged.is_new((router_id, packet.source)):
-                log.info(f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}")
+                text = f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}"
+                log.info(text, peer=str(packet.source), interface=endpoint.interface)
             return None
         port = ports[0] if len(ports) == 1 else max(ports, key=lambda each: _likeness(each, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
@@ -122,7 +124,8 @@ class AdvertExchange:
             self._on_accepted(accepted, now)
         settings = port.router.settings
         has_sequence = settings.authentication is Authentication.AH or settings.hmac is not None
-        return None if has_sequence else accepted  # no packet is equal to another one
+        # With a sequence no packet is equal to another one; each of a stranger shows that it is still there.
+        return None if has_sequence or port.stranger.get("address") == str(packet.source) else accepted
 
     def _on_repeated(self, advert: Accepted, now: float) -> bool:
         """Handle an advert that was accepted before. Most are equal to the last one."""
@@ -163,6 +166,16 @@ class AdvertExchange:
                     )
                 )
             return None
+        own = router.settings.addresses
+        if own and advert.addresses and set(own).isdisjoint(advert.addresses):
+            first = str(advert.addresses[0])
+            port.stranger = {
+                "address": str(packet.source),
+                "virtual_address": first,
+                "at": round(time.time(), 3),
+            }
+        elif port.stranger.get("address") == str(packet.source):
+            port.stranger = {}
         for remark in port.reader.remarks:
             if self._logged.is_new((router.settings.name, remark)):
                 router.host.log(router, remark)

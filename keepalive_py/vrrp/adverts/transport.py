@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from keepalive_py.net import Address, Family
+from keepalive_py.system import log
 from keepalive_py.vrrp.adverts.paced_reader import PacedReader
 from keepalive_py.vrrp.adverts.sockets import Endpoint, OnRepeated, OpenSocket, Receiver, Sender
 from keepalive_py.vrrp.protocol.checks import Packet
@@ -20,7 +21,6 @@ __all__ = ["AdvertWriter", "Transport"]
 MULTICAST_TTL: Final = 255
 
 OnPacket = Callable[[Endpoint, int, Packet, float], object]
-Warn = Callable[[str], None]
 
 
 class AdvertWriter:
@@ -97,13 +97,10 @@ class AdvertWriter:
 class Transport:
     """The sockets, by endpoint. They are opened when first needed, and closed by `keep`."""
 
-    def __init__(
-        self, on_packet: OnPacket, on_repeated: OnRepeated, warn: Warn, open_socket: OpenSocket
-    ) -> None:
+    def __init__(self, on_packet: OnPacket, on_repeated: OnRepeated, open_socket: OpenSocket) -> None:
         self._open_socket = open_socket
         self._on_packet = on_packet
         self._on_repeated = on_repeated
-        self._warn = warn
         self._senders: dict[Endpoint, Sender] = {}
         self.readers: dict[Endpoint, PacedReader] = {}
 
@@ -145,16 +142,17 @@ class Transport:
             self.readers.pop(endpoint).close()
             self._senders.pop(endpoint).close()
 
-    def send(self, sender: Sender, writer: AdvertWriter, priority: int, sequence: int) -> bool:
-        """Send an advert. Return False if it reached no destination."""
-        is_sent = False
+    def send(self, sender: Sender, writer: AdvertWriter, priority: int, sequence: int) -> list[str]:
+        """Send an advert. Return the destinations that it cannot be sent to, with the reason."""
+        errors = []
         for packet, destination in writer.packets(priority, sequence):
             try:
                 sender.send(packet, destination, writer.settings.ttl)
-                is_sent = True
             except OSError as error:
-                self._warn(f"Cannot send VRRP advert to {destination}: {error.strerror}")
-        return is_sent
+                errors.append(f"to {destination}: {error.strerror}")
+                text = f"Cannot send VRRP advert {errors[-1]}"
+                log.warn_ratelimited(text, instance=writer.settings.name, peer=destination)
+        return errors
 
     def read_all(self, *, only_waiting: bool) -> None:
         """Read what has arrived; with `only_waiting` from the sockets that are not read at once."""

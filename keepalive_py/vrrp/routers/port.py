@@ -43,6 +43,8 @@ class Port:
         self.reason = ""
         self.refused: dict[str, Any] = {}
         self.last_error = ""  # the kind of that refusal
+        self.stranger: dict[str, Any] = {}  # the last advert that had none of our addresses
+        self.send_errors: list[str] = []  # of the last own advert
         self.socket_problem = ""
         self.last_advert: object = None
         self._read_adverts = read_adverts

@@ -45,6 +45,8 @@ def describe(port: Port, now: float) -> Mapping[str, Any]:
         "group": getattr(router.group, "name", None),
         "faults": dict(router.faults),
         "refused_advert": port.refused or None,
+        "foreign_advert": port.stranger or None,
+        "send_errors": port.send_errors if router.state is RouterState.MASTER else [],
         "statistics": {name: getattr(router.statistics, name) for name in Statistics.__slots__},
     }
 

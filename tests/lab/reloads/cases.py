@@ -408,6 +408,7 @@ TRACKED = {
     "bfd": f"bfd_instance N#a {{ neighbor_ip 10.2.0.#; {BFD} }}",
 }
 STATES = {
+    "notify_retry": V(1, 2, unseen="no notify script fails here"),
     "track_interface": V("{ eth3 weight -10 }", "{ eth3 weight -20 }"),
     **{f"track_{kind}": V("{ N#a weight 10 }", "{ N#a weight 20 }", also=text) for kind,
         text in TRACKED.items()},
@@ -430,7 +431,7 @@ add("vrrp_sync_group", "vrrp 2", GROUP, SYNC, {
     **STATES,
     "notify_priority_changes": V(also=FIFO + WEIGHTED, drill=UNPLUG),
     "group": V(texts=("", "group { N#b }", "group { N#b }"), also=SECOND, drill=HIGHER),
-    "sync_group_tracking_weight": V(also=instance("track_interface { eth3 weight -10 }")),
+    "sync_group_tracking_weight": V(also=TRACKED["script"] + instance("track_script { N#a weight 10 }")),
 })  # fmt: skip
 add("vrrp_instance", "vrrp 1", PLAIN, VI, {
     "state": V("MASTER", "BACKUP", context=instance(without="priority")),

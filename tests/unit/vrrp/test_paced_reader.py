@@ -59,7 +59,7 @@ async def test_packets_that_keep_coming_are_read_together(pace: float, expected:
 async def test_a_master_reads_waiting_packets_before_its_advert() -> None:
     """Otherwise it would send one although a better master already does."""
     receiver = Receiver()
-    transport = Transport(lambda *_: None, lambda *_: None, lambda _: None, socket.socket)
+    transport = Transport(lambda *_: None, lambda *_: None, socket.socket)
     endpoint = Endpoint("eth0", 1, Family.INET, 112, None, None)
     reader = transport.readers[endpoint] = PacedReader(receiver)  # type: ignore[arg-type]
     reader.pace = 60.0

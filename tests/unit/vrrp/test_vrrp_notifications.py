@@ -24,10 +24,12 @@ class Scripts:
     def __init__(self) -> None:
         self.started: list[tuple[str, ...]] = []
         self.ends: list[Callable[[], None]] = []
+        self.failure = ""
 
     def start_now(self, script: Script, on_exit: Callable[[], None]) -> Any:
         self.started.append(script.argv)
         self.ends.append(on_exit)
+        return self
 
     def end(self) -> None:
         self.ends.pop(0)()
@@ -160,3 +162,35 @@ async def test_notify_backup_still_runs_if_a_fault_without_a_script_follows(noti
     notifier.scripts.end()
 
     assert notifier.scripts.started == [MASTER.argv, BACKUP.argv]
+
+
+async def test_a_failed_script_is_a_problem_while_its_state_lasts(notifier):
+    made = notifications(notifier, notify_master=MASTER)
+    made.on_state(state("MASTER"))
+    notifier.scripts.failure = "exit status 1"
+    notifier.scripts.end()
+    assert [(each.kind, each.evidence) for each in made.problems()] == [
+        ("vrrp_notify_failed", "/m: exit status 1")
+    ]
+
+    made.on_state(state("BACKUP"))
+
+    assert list(made.problems()) == []
+
+
+@pytest.mark.parametrize("ends", ["by success", "with the state"])
+async def test_notify_retry_repeats_a_failed_script(notifier, ends):
+    made = notifications(notifier, notify_master=MASTER, notify_retry=0.001)
+    made.on_state(state("MASTER"))
+    notifier.scripts.failure = "exit status 1"
+    notifier.scripts.end()
+    await asyncio.sleep(0.01)
+    assert notifier.scripts.started == [MASTER.argv] * 2
+
+    notifier.scripts.failure *= ends != "by success"
+    notifier.scripts.end()
+    if ends == "with the state":
+        made.on_state(state("BACKUP"))
+    await asyncio.sleep(0.01)
+
+    assert (len(notifier.scripts.started), list(made.problems())) == (2, [])

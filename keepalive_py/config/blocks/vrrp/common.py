@@ -9,7 +9,7 @@ from keepalive_py.config.blocks.vrrp.tracking import BFD_LINES, TRACK_LINES, Tra
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import Script, ScriptLine, Switch
+from keepalive_py.config.schema.value_types import Script, ScriptLine, Seconds, Switch
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["StateKeywords", "join_blocks"]
@@ -61,6 +61,10 @@ class StateKeywords:
     notify: Script | None = keyword(
         "notify", ScriptLine(), doc="Script to run in each state, with type, name, state and priority.",
         **SCRIPT,
+    )  # fmt: skip
+    notify_retry: float | None = keyword(
+        "notify_retry", Seconds(0.1, 86400), default=None, since="ours", unit="s", default_text="no retry",
+        doc="Time after which a notify script that has failed runs again, while its state lasts.",
     )  # fmt: skip
     smtp_alert: bool | None = keyword(
         "smtp_alert",
