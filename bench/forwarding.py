@@ -2,8 +2,9 @@
 
     INSTRUCTIONS=1 tests/vm/boot python bench/forwarding.py packets [--sessions N...] [--paths NAME...]
     python bench/forwarding.py table [--services N]
+    python bench/forwarding.py list
 
-Without a word it does both. It needs root and gcc. The daemon sets up each path, and pump.c sends the
+Without a word it does all. It needs root and gcc. The daemon sets up each path, and pump.c sends the
 packets; the cost of the generator and of one veth is subtracted. A path that this kernel lacks is named, and
 the exit status is 1. Debian's kernel in tests/vm/boot has all, and with INSTRUCTIONS=1 a nanosecond is one
 instruction.
@@ -42,11 +43,20 @@ VIP = "192.0.2.1"
 SERVERS = [f"10.3.0.{number}" for number in range(11, 21)]
 NODE_MAC, OTHER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
 TOA, FLOWTABLE = "toa {\n insert {\n }\n}\n", "flowtable {\n}\n"
+LIST_SIZE = 100_000
+# Every other entry is a prefix. None has a client, so each packet is looked for among all of them.
+LIST = "deny_address_group bad {{\n{}}}\n".format(
+    "".join(
+        f"{11 + n // 65536}.{n // 256 % 256}.{n % 256}.{('1', '0/25')[n % 2]}\n" for n in range(LIST_SIZE)
+    )
+)
 PATHS = {  # dataplane, method, further blocks
     "ipvs-nat": ("ipvs", "NAT", ""),
+    "ipvs-nat-list": ("ipvs", "NAT", LIST),
     "ipvs-fullnat": ("ipvs", "FNAT", ""),
     "ipvs-fullnat-toa": ("ipvs", "FNAT", TOA),
     "nftables-fullnat": ("nftables", "FNAT", ""),
+    "nftables-fullnat-list": ("nftables", "FNAT", LIST),
     "nftables-fullnat-toa": ("nftables", "FNAT", TOA),
     "nftables-fullnat-toa-flowtable": ("nftables", "FNAT", TOA + FLOWTABLE),
 }
@@ -56,6 +66,7 @@ PERMANENT = 0x80  # NUD_PERMANENT
 def configuration(method: str, blocks: str, sessions: int) -> str:
     servers = "".join(f" real_server {address} 80 {{\n }}\n" for address in SERVERS)
     pool = " laddr_group_name pool\n" if method == "FNAT" else ""
+    pool += " daddr_group_name bad\n" if blocks == LIST else ""
     return (
         f"global_defs {{\n expected_sessions {sessions}\n}}\n"
         f"{blocks}local_address_group pool {{\n 10.200.0.1-10.200.0.4\n}}\n"
@@ -192,15 +203,30 @@ async def table(services: int) -> None:
             await each.close()
 
 
+def access_list() -> None:
+    """Compare the processor time of a daemon's start with the list and without it."""
+    seconds = []
+    for path in ("nftables-fullnat", "nftables-fullnat-list"):
+        before = sum(os.times()[2:4])
+        with contextlib.closing(Host("node")) as node:
+            node.sysctl("net.ipv4.ip_forward", 1)
+            with balancing(node, path, 1000):
+                pass
+        seconds.append(sum(os.times()[2:4]) - before)
+    print(f"a list of {LIST_SIZE} entries adds {seconds[1] - seconds[0]:.2f} s of processor time to a start")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("part", nargs="?", choices=["packets", "table"])
+    parser.add_argument("part", nargs="?", choices=["packets", "table", "list"])
     parser.add_argument("--sessions", type=int, nargs="+", default=[20_000])
     parser.add_argument("--paths", nargs="+", choices=PATHS, default=list(PATHS), metavar="NAME")
     parser.add_argument("--services", type=int, default=10_000)
     chosen = parser.parse_args()
-    status = 0 if chosen.part == "table" else packets(chosen.paths, chosen.sessions)
-    if chosen.part != "packets":
+    status = packets(chosen.paths, chosen.sessions) if chosen.part in (None, "packets") else 0
+    if chosen.part in (None, "list"):
+        access_list()
+    if chosen.part in (None, "table"):
         print("nftables, processor time with that of the kernel")
         print("services      load      read   weight change   one that needs more slots")
         for services in (10, chosen.services):

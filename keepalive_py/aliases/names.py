@@ -21,23 +21,16 @@ KEYWORDS: Final = {
     },
 }
 # Keywords and blocks of forks of keepalived that are not implemented, and what that means.
-NO_ACCESS_LISTS: Final = "access lists are not implemented, every client is served: use a firewall rule"
 IGNORED_KEYWORDS: Final = {
     "virtual_server": {
         "hash_target": "the agent of DPVS hashes by the client's address only",
         "cps": "new connections are not limited: use a firewall rule",
-        "blklst_group_name": NO_ACCESS_LISTS,
-        "whtlst_group_name": NO_ACCESS_LISTS,
-        "daddr_group_name": NO_ACCESS_LISTS,
-        "waddr_group_name": NO_ACCESS_LISTS,
     },
     "vrrp_instance": {
         "dpdk_interface": "the virtual addresses go to the interface of Linux only: add them to DPVS with"
         " `dpip addr add` in notify_master, and delete them in notify_backup",
     },
     "the top level": {
-        "allow_address_group": NO_ACCESS_LISTS,
-        "deny_address_group": NO_ACCESS_LISTS,
         "tunnel_group": "the agent of DPVS has no call for it",
     },
 }

@@ -337,6 +337,8 @@ def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildC
     return BuildContext(
         groups=values.get("groups", {}),
         local_groups=values.get("local_address_groups", {}),
+        allow_lists={name: bool(each.entries) for name, each in values.get("allow_lists", {}).items()},
+        deny_lists=frozenset(values.get("deny_lists", ())),
         service_defaults={**defaults, "allow_empty": global_defs.allow_empty},
         server_defaults={**defaults, "log_all_failures": global_defs.checker_log_all_failures},
     )

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
+from keepalive_py.config.blocks.access_lists import ALLOW, CLIENT_LINES, DENY, AccessList
 from keepalive_py.config.blocks.bfd_instance import BfdInstance, BfdName
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.global_defs import TOP_LEVEL_GLOBALS, GlobalDefs, Mail, NotifyFifo
@@ -103,6 +104,22 @@ class Config:
         on_duplicate=OnDuplicate.REFUSED,
         since="ours",
         doc="Source addresses of FNAT, added to the interface if the line names one.",
+    )
+    allow_lists: Mapping[str, AccessList] = keyword(
+        ALLOW,
+        CLIENT_LINES,
+        factory=dict,
+        on_duplicate=OnDuplicate.REFUSED,
+        since="ours",
+        doc="The only clients of the virtual servers that name it in waddr_group_name.",
+    )
+    deny_lists: Mapping[str, AccessList] = keyword(
+        DENY,
+        CLIENT_LINES,
+        factory=dict,
+        on_duplicate=OnDuplicate.REFUSED,
+        since="ours",
+        doc="Clients that are barred from the virtual servers that name it in daddr_group_name.",
     )
     virtual_servers: tuple[VirtualServer, ...] = keyword(
         "virtual_server",

@@ -107,6 +107,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "toa_insert_packets_total": (COUNTER, "Packets for them that were changed or dropped, by result."),
     "syn_proxy_services_above_rate": (GAUGE, "Services that have sent SYN cookies in the last 30 s."),
     "syn_proxy_events_total": (COUNTER, "SYNs that got a cookie, and ACKs with a valid or another one."),
+    "access_refused_packets_total": (COUNTER, "Packets that the access lists of a service have dropped."),
     # session replication
     "replication_member_connected": (GAUGE, "Whether this node is connected to the member."),
     "replication_delay_seconds": (GAUGE, "Time until the member had processed what this node sent."),
@@ -220,6 +221,8 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
     vrrp_metrics(out, state["vrrp"].get("instances", ()))
     if state["client_addresses"]:
         client_address_metrics(out, state["client_addresses"])
+    for service, packets in state["refused_packets"].items():
+        out.add("access_refused_packets_total", packets, labelled(service=service))
     if proxy := state["syn_proxy"]:
         out.add("syn_proxy_services_above_rate", proxy["services_above_rate"])
         for event, count in proxy["counters"].items():

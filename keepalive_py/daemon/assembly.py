@@ -46,6 +46,7 @@ from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.table_claim import TableClaim
+from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
@@ -171,6 +172,7 @@ class Assembly:
             self._claim,
             self._settings,
             FormerDataplane(dataplane, state),
+            AccessLists(writer, source.fwmarks),
             NftablesOptions(dataplane.name),
             SessionRules(dataplane, source.fwmarks),
             TableSizes(dataplane.name),

@@ -41,6 +41,7 @@ from keepalive_py.daemon.status.snapshot import (
     table_status,
     virtual_server,
 )
+from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.errors import KeepaliveError
@@ -117,6 +118,7 @@ class ControlBackend:
             "modules": {name: module["state"] for name, module in modules.items()},
             "client_addresses": status[OptionInserter.name],
             "syn_proxy": status[SessionRules.name] or None,
+            "refused_packets": status[AccessLists.name],
             "local_addresses_full": status[LocalAddresses.name].get("full", []),
             "session_replication": status[SessionReplicator.name] or None,
             "config_files": list(self._context.config.files),

@@ -7,6 +7,7 @@
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
+| `access` | lists of clients that are admitted or barred |
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |

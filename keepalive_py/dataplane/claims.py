@@ -56,6 +56,9 @@ def claim_of(config: Config, *, in_ipvs: bool = True) -> Claim:
         "one of them removes foreign services": reconcile_of(config.extensions).foreign_services
         is ForeignPolicy.REMOVE,
         "FULLNAT needs the namespace for itself": any(vs.local_address_group for vs in services),
+        "access lists need the namespace for themselves": any(
+            vs.allow_list or vs.deny_list for vs in services
+        ),
         "nftables_ipvs needs the namespace for itself": services and settings.nftables_ipvs is not None,
         "the nftables dataplane needs the namespace for itself": services and not in_ipvs,
     }

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.drift import Drift, ReportDrift
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.step_error_log import StepErrorLog
@@ -166,6 +167,7 @@ class TableWriter:
     ) -> None:
         self.dataplane = dataplane
         self.desired = desired
+        self.withheld: Callable[[], Collection[ServiceKey]] = frozenset  # services that get no servers
         self.notify = notify
         self.warn = warn
         self.default_interval = interval
@@ -283,9 +285,15 @@ class TableWriter:
         self.dirty.clear()
         self.read_timer.start_retry()
 
+    def _wanted(self, indexes: Iterable[int] | None) -> Iterator[Table]:
+        withheld = self.withheld()
+        for part in self.desired(indexes):
+            emptied = {key: replace(part[key], destinations={}) for key in part if key in withheld}
+            yield part | emptied if emptied else part
+
     async def _sync_dirty(self) -> None:
         dirty, self.dirty = self.dirty, set()
-        for part in self.desired(dirty) if dirty else ():
+        for part in self._wanted(dirty) if dirty else ():
             if refused := await self.mirror.sync(part):
                 self.refused += refused
                 self.read_timer.start_retry()
@@ -299,7 +307,7 @@ class TableWriter:
         self.refused = 0
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
-        for part in self.desired(None):
+        for part in self._wanted(None):
             keys |= part.keys()
             batch |= part
             if len(batch) >= getattr(self.dataplane, "min_batch", 1):

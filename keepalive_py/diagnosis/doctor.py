@@ -14,6 +14,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of, choose, in_use
+from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
 from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, is_forwarding_off, read_sysctl
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
@@ -80,6 +81,7 @@ class Doctor:
         self._settings = [
             (virtual_server_at(config, at), each) for at, each in repaired_settings(diagnostics)
         ]
+        self._lists = Policies(config)
         self._table: Table | None = None
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
@@ -152,7 +154,10 @@ class Doctor:
         if serving:
             return passed(Step.TABLE, f"servers that get connections in {self._dataplane}: {serving}")
         for problem in self._daemon.problems if self._daemon else ():
-            if problem.kind == "step_refused" and problem.where.partition(" and ")[0] == where:
+            if (
+                problem.kind in ("step_refused", "access_list_missing")
+                and problem.where.partition(" and ")[0] == where
+            ):
                 return failed(Step.TABLE, problem)
         if entry is not None:
             what, evidence = "no server gets connections", "all are down, drained or have weight 0"
@@ -184,6 +189,9 @@ class Doctor:
         half_open = {each[:5] for each in tracker.stuck}
         for service, report in examined:
             address, seen = service.address, sightings.get(service.key, [])
+            clients = [self._client] if self._client else [each.client for each in seen]
+            barred = {each: why for each in clients if (why := self._lists.barring(service.vs, each))}
+            seen = [each for each in seen if each.client not in barred or each.is_complete]
             packed = address.packed if address else None
             sessions = list(_sessions_of(service, by_address.get(packed, [])))
             served = {ip_address(each.client) for each, _ in sessions if each.state not in UNPROVEN}
@@ -201,6 +209,13 @@ class Doctor:
                 may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
             )  # fmt: skip
             report.findings = weigh(service, report.findings, evidence)
+            if barred and not report.is_seen:  # beside clients that are served, the list does its job
+                report.findings.append(self._barred(service, *next(iter(barred.items()))))
+
+    def _barred(self, service: Service, client: Address, why: str) -> Finding:
+        what, remedy = f"an access list bars the client {client}", "if it is to be served, change the list"
+        severity = Severity.CRITICAL if self._client else Severity.WARNING
+        return failed(Step.FIREWALL, Problem("client_barred", what, str(service.key), why, remedy, severity))
 
     def _watch(
         self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]

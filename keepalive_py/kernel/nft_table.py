@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, attribute
@@ -55,6 +57,16 @@ class NamedTable(NfTables):
         if self.exists():
             self.transact(self.codec.deletion())
 
+    def own(self, flags: int = 0) -> bool:
+        """Create the table so that only this socket can change it. Return False if the kernel cannot."""
+        try:
+            self.transact([self.codec.owned_creation(flags)])
+        except KernelError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+                raise
+            return False
+        return True
+
     def reconcile_with(self, wanted: Objects) -> None:
         """Make the table have just these objects. If only elements differ, the sets that packets fill keep
         theirs."""
@@ -66,7 +78,8 @@ class NamedTable(NfTables):
         else:
             self.transact([*self.codec.replacement(), *self.codec.changes(Objects(), wanted)])
 
-    def listing(self) -> Listing:
+    def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
+        """Sets whose names begin with one of `without_elements` are returned as empty."""
         tables = self.describe(nft.GET_TABLE)
         found = Listing(any(not int.from_bytes(table[2]) & objects.TABLE_DORMANT for table in tables))
         if not found.is_active:
@@ -79,7 +92,8 @@ class NamedTable(NfTables):
         for each in self.describe(nft.GET_SET):
             name, flags = nft.text_of(each[2]), int.from_bytes(each.get(3, b""))
             if not flags & nft.SET_ANONYMOUS:
-                found.sets[name] = {} if flags & objects.SET_DYNAMIC else self.elements(name)
+                is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
+                found.sets[name] = {} if is_skipped else self.elements(name)
         return found
 
     def describe(self, kind: int) -> Iterator[dict[int, bytes]]:

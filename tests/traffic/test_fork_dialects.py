@@ -55,10 +55,9 @@ def test_a_list_of_commands_runs_to_its_end_and_failures_are_logged(chain, tmp_p
 
 
 def test_what_is_not_implemented_is_a_problem_while_the_file_has_it(chain):
-    lists = "deny_address_group bad {\n10.1.0.1\n}\n"
-    chain.run(lists, service(4, 80, "daddr_group_name bad", "quic", "colour red"))
+    chain.run("tunnel_group far {\n}\n", service(4, 80, "cps 100", "quic", "colour red"))
     problems = chain.problems()
-    for word in ("deny_address_group", "daddr_group_name", "every client is served", "quic"):
+    for word in ("tunnel_group", "cps", "are not limited", "quic"):
         assert word in problems["not_implemented"]
     assert "colour" in problems["unknown_keyword"]
     chain.run(service())

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
 from typing import Any, ClassVar, Final
 
+from keepalive_py.config.blocks.access_lists import AccessKeywords
 from keepalive_py.config.blocks.check import INTERVAL
 from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS, MAX_WEIGHT, RealServer, ServerHead
 from keepalive_py.config.blocks.virtual_server_group import FAMILIES, VirtualServerGroup
@@ -200,7 +201,7 @@ def start_sorry_server(endpoint: Endpoint, draft: Draft) -> Endpoint:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords):
+class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeywords):
     """A `virtual_server` block. Exactly one of `endpoint`, `fwmark` and `group` is set.
 
     `group_index` numbers the virtual servers of the same group from 0. With `only_marks` (a fwmark, or a

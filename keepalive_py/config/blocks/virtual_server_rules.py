@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from keepalive_py.config.blocks.access_lists import check_lists
 from keepalive_py.config.blocks.real_server import RealServer, build_real_server
 from keepalive_py.config.blocks.virtual_server import DEFAULT_PERSISTENCE, SorryServer, VirtualServer
 from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup, VirtualServerGroup
@@ -32,6 +33,8 @@ class BuildContext:
     local_groups: Mapping[str, LocalAddressGroup]
     service_defaults: Mapping[str, Any]
     server_defaults: Mapping[str, Any]
+    allow_lists: Mapping[str, bool] = field(default_factory=dict)  # whether each has lines
+    deny_lists: frozenset[str] = frozenset()
     group_uses: Counter[str] = field(default_factory=Counter, compare=False)
 
 
@@ -59,6 +62,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     _check_group_families(draft, group)
     _resolve_quorum(draft)
     values["sorry_server"] = _build_sorry_server(draft)
+    check_lists(draft, context.allow_lists, context.deny_lists)
     local = resolve_local_addresses(draft, context.local_groups)
     if local is not None and values.get("check_from_local_address"):
         values["real_servers"] = list(check_sources(values["real_servers"], local))

@@ -8,6 +8,7 @@ from functools import cache
 from typing import Any
 
 from keepalive_py import dataclasses
+from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import MemberLine
@@ -72,6 +73,8 @@ def diff(old: Config, new: Config) -> list[Change]:
         *_named(old.bfd_instances, new.bfd_instances, "bfd_instance"),
         *_lists(_group_lines(old), _group_lines(new), "virtual_server_group"),
         *_lists(_local_lines(old), _local_lines(new), "local_address_group"),
+        *_access_lists(old.allow_lists, new.allow_lists, ALLOW),
+        *_access_lists(old.deny_lists, new.deny_lists, DENY),
         *_vrrp(old, new),
         *_plain(_extensions(old), _extensions(new)),
         *_pairs(*_changed_services(old, new), _service_place, _service_changes),
@@ -127,6 +130,17 @@ def _group_lines(config: Config) -> dict[str, list[str]]:
 def _local_lines(config: Config) -> dict[str, list[str]]:
     groups = config.local_address_groups
     return {name: [str(each) for each in group.addresses] for name, group in groups.items()}
+
+
+def _access_lists(
+    old: Mapping[str, AccessList], new: Mapping[str, AccessList], block: str
+) -> Iterable[Change]:
+    """Write only the lists that differ: one can have 100,000 lines."""
+    before, after = (
+        {name: list(map(str, each.entries)) for name, each in one.items() if other.get(name) != each}
+        for one, other in ((old, new), (new, old))
+    )
+    return _lists(before, after, block)
 
 
 # comparing
@@ -239,11 +253,12 @@ def _lists(old: Mapping[str, list[str]], new: Mapping[str, list[str]], keyword: 
 
 
 def _line_changes(old: list[str], new: list[str], place: ConfigPath) -> Iterator[Change]:
-    for line in dict.fromkeys(old):
-        if line not in new:
+    before, after = dict.fromkeys(old), dict.fromkeys(new)
+    for line in before:
+        if line not in after:
             yield Change(ChangeKind.REMOVED, (*place, line))
-    for line in dict.fromkeys(new):
-        if line not in old:
+    for line in after:
+        if line not in before:
             yield Change(ChangeKind.ADDED, (*place, line))
 
 

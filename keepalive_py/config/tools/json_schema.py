@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from keepalive_py import dataclasses
 from keepalive_py.aliases.names import KEYWORDS
+from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
@@ -129,6 +130,9 @@ def as_plain(config: Config) -> Json:
     for name, local in config.local_address_groups.items():
         lines = _lines(name, "local_address_group", local.addresses)
         values.setdefault("local_address_group", []).append(lines)
+    for block, lists in ((ALLOW, config.allow_lists), (DENY, config.deny_lists)):
+        for name, clients in lists.items():
+            values.setdefault(block, []).append(_lines(name, block, clients.entries))
     for name, blocks in config.extensions.items():
         values[name] = [_extension(block) for block in blocks]
     return {name: value for name, value in values.items() if value is not None}
@@ -145,7 +149,7 @@ def _lines(name: str, keyword: str, entries: Iterable[Any]) -> Json:
     return {HEAD: name, "lines": [kind.entry.write(entry) for entry in entries]}
 
 
-SPECIAL: Final = frozenset(("virtual_server", "virtual_server_group", "local_address_group"))
+SPECIAL: Final = frozenset(("virtual_server", "virtual_server_group", "local_address_group", ALLOW, DENY))
 
 
 def _block(block: Any) -> Json:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py import dataclasses
+from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, inherit
 from keepalive_py.config.blocks.real_server import INHERITED
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
@@ -81,6 +82,9 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
         yield _list_block("virtual_server_group", group.name, group.members)
     for local in config.local_address_groups.values():
         yield _list_block("local_address_group", local.name, local.addresses)
+    for block, lists in ((ALLOW, config.allow_lists), (DENY, config.deny_lists)):
+        for clients in lists.values():
+            yield _list_block(block, clients.name, clients.entries)
 
 
 def _list_block(name: str, title: str, entries: Iterable[Any]) -> list[str]:

@@ -22,6 +22,7 @@ from keepalive_py.config.blocks.virtual_server import SorryServer
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.context import SnapshotContext as SnapshotContext
+from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.drift import MAX_SHOWN
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.interface import Counters, StepError
@@ -73,6 +74,7 @@ def sections(context: SnapshotContext) -> Json:
         "modules": status[ModuleKeeper.name],
         "client_addresses": status[OptionInserter.name],
         "syn_proxy": status[SessionRules.name] or None,
+        "refused_packets": status[AccessLists.name],
         "local_addresses": {
             "groups": {name: [str(span) for span in group.addresses] for name, group in groups},
             **status[LocalAddresses.name],

@@ -38,9 +38,11 @@ from keepalive_py.kernel.codecs.nftables import attributes, nest, number, text, 
 
 DELETE_RULE, NEW_OBJECT, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 18, 22, 23
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
-SET_TIMEOUT, SET_DYNAMIC = 0x10, 0x20
+SET_INTERVAL, SET_TIMEOUT, SET_DYNAMIC = 0x4, 0x10, 0x20
 TABLE_DORMANT: Final = 0x1
 TABLE_OWNER: Final = 0x2
+TABLE_PERSIST: Final = 0x4
+TABLE_FLAGS, SET_DESCRIPTION, SET_SIZE, ELEMENT_FLAGS = 2, 9, 1, 3  # attributes
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
@@ -53,6 +55,7 @@ _VALUE_HEAD: Final = struct.Struct("=4H")
 Content = tuple[bytes | str, str]
 Elements = dict[bytes, Content]
 MEMBER: Final[Content] = (b"", "")
+INTERVAL_END: Final[Content] = (b"", "end")  # of SET_INTERVAL: the first key behind an interval
 
 
 class Hook(NamedTuple):
@@ -69,7 +72,8 @@ class Chain(NamedTuple):
 
 class Set(NamedTuple):
     """A set, a map (`value`), or a map of verdicts. With SET_DYNAMIC, packets add up to `size` elements,
-    and the kernel looks for expired ones every `sweep_interval` seconds (0: its default)."""
+    and the kernel looks for expired ones every `sweep_interval` seconds (0: its default). Another set can
+    have a `capacity`."""
 
     key: tuple[Field, ...]
     value: tuple[Field, ...] = ()
@@ -77,6 +81,7 @@ class Set(NamedTuple):
     flags: int = 0
     size: int = MAX_DYNAMIC_ELEMENTS
     sweep_interval: int = 0
+    capacity: int = 0
 
 
 class Timeouts(NamedTuple):
@@ -119,9 +124,10 @@ class TableCodec:
         """Encode an empty table in place of the present one."""
         return [*self.deletion(), self._message(nft.NEW_TABLE)]
 
-    def owned_creation(self) -> bytes:
-        """Encode a new table that the kernel removes when the sender's socket is closed (Linux 5.13)."""
-        return self._message(nft.NEW_TABLE, number(2, TABLE_OWNER))
+    def owned_creation(self, flags: int = 0) -> bytes:
+        """Encode a new table that the kernel removes when the sender's socket is closed (Linux 5.13), or
+        with TABLE_PERSIST leaves to the next owner (Linux 6.9)."""
+        return self._message(nft.NEW_TABLE, number(TABLE_FLAGS, TABLE_OWNER | flags))
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
         """Encode the difference. A set or a hook does not change while it has the same name."""
@@ -205,7 +211,9 @@ def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
         rest = (
             _VALUE_HEAD.pack(len(value) + 8, _NESTED_FIRST + 1, len(value) + 4, 1) + value if value else b""
         )
-    if comment:
+    if content == INTERVAL_END:
+        rest = number(ELEMENT_FLAGS, 1)
+    elif comment:
         rest += attribute(6, _comment(comment))
     whole = _ELEMENT_HEAD.size + length + len(rest)
     return _ELEMENT_HEAD.pack(whole, _NESTED_FIRST, length + 8, _NESTED_FIRST, length + 4, 1), rest
@@ -224,15 +232,15 @@ def _encode_timeouts(timeouts: Timeouts) -> bytes:
 
 
 def _encode_set(definition: Set) -> bytes:
-    key, value, has_verdicts, flags, size, sweep_interval = definition
+    key, value, has_verdicts, flags, size, sweep_interval, capacity = definition
     body = number(3, flags | (nft.SET_MAP if value or has_verdicts else 0))
     body += number(4, _type_of(key)) + number(5, length_of(key)) + number(10, 1)
     if has_verdicts:
         body += number(6, nft.VERDICT)
     elif value:
         body += number(6, _type_of(value)) + number(7, length_of(value))
-    if flags & SET_DYNAMIC:
-        body += nest(9, number(1, size))
+    if flags & SET_DYNAMIC or capacity:
+        body += nest(SET_DESCRIPTION, number(SET_SIZE, capacity or size))
     if sweep_interval:
         body += number(12, sweep_interval * 1000)
     if key in ((SLOT,), (MARK,)):

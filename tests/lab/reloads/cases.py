@@ -128,6 +128,11 @@ SILENT = "real_server 10.2.3.# 80"
 PAGE = service(f"{PACE}; {RS} {{ HTTP_GET {{ url {{ path / }} }} }}")
 LOCALS = "local_address_group N#a { 10.200.0.# lo } local_address_group N#b { 10.200.1.# lo }"
 FULLNAT = LOCALS + service(checked(), method="lb_kind FNAT; laddr_group_name N#a")
+CLIENTS = "; ".join(
+    f"{kind}_address_group N#{name} {{ {lines} }}"
+    for kind in ("allow", "deny")
+    for name, lines in (("a", "10.77.#.1; 10.78.#.0/24"), ("b", "10.77.#.2-9"))
+)
 
 # The defaults that virtual and real servers have for their checks.
 TIMES = {
@@ -140,6 +145,8 @@ add("virtual_server/real_server", "services", FAILING, f"{VS}|{RS}", TIMES)
 add("virtual_server", "services", service(), VS, {
     "laddr_group_name": V("N#a", "N#b", "N#a", context=FULLNAT),
     "check_from_local_address": V(context=FULLNAT),
+    "waddr_group_name": V("N#a", "N#b", also=CLIENTS),
+    "daddr_group_name": V("N#a", "N#b", also=CLIENTS),
     "vip_bind_dev": V("hold3", "hold4"),
     "syn_proxy": V(context=FULLNAT),
     "est_timeout": V(10, 20, unseen=ONLY_DPVS),
@@ -214,6 +221,13 @@ add("", "services", BASE, "", {
         "virtual_server_group N# { 10.1.0.# 80 }" + GROUPED,
         "virtual_server_group N# { 10.1.1.# 80; 10.1.0.# 80 }" + GROUPED,
     ),
+    **{
+        f"{kind}_address_group": V(
+            texts=tuple(f"{kind}_address_group N# {{ {one} }}" for one in ("", "10.77.#.1", "10.77.#.0/24")),
+            context=service(f"{word}_group_name N#; {RS} {{ }}"),
+        )
+        for kind, word in (("allow", "waddr"), ("deny", "daddr"))
+    },
     # Without clients, and after five seconds, no address stays for its sessions.
     "local_address_group": whole(
         FULLNAT, FULLNAT + "local_address_group N#a { 10.200.2.# lo }", scene="checks 4", patience=6

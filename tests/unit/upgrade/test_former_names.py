@@ -113,11 +113,11 @@ def test_keywords_and_their_names_in_a_template(file, tmp_path, capsys):
 
 def test_keywords_of_forks_are_noted_and_hide_nothing(file, capsys):
     blocks = "deny_address_group bad {\n 10.9.0.1\n}\ntunnel_group t {\n tunnel_entry a {\n kind gre\n }\n}\n"
-    file.write_text(blocks + SERVICE.replace("lb_algo", "daddr_group_name bad\n vip_bind_dev eth0\n lb_algo"))
+    file.write_text(blocks + SERVICE.replace("lb_algo", "cps 100\n vip_bind_dev eth0\n lb_algo"))
     assert ctl.main(["config", "export", str(file)]) == 0
     printed = capsys.readouterr()
     assert len(json.loads(printed.out)["virtual_server"][0]["real_server"]) == 2
-    assert printed.err.count("` is not implemented") == 3
+    assert printed.err.count("` is not implemented") == 2
     assert "error" not in printed.err
 
 

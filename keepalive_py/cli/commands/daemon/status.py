@@ -65,6 +65,8 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
         yield f"vrrp       {', '.join(vrrp_state(status['vrrp'], paint))}"
     if status["client_addresses"]:
         yield f"toa        {', '.join(insertion_state(status['client_addresses'], paint))}"
+    if refused := status.get("refused_packets"):
+        yield f"access     {len(refused)} services with lists, {sum(refused.values())} packets refused"
     if proxy := status.get("syn_proxy"):
         yield (
             f"syn_proxy  {proxy['services_above_rate']} of {proxy['services']} services above"

@@ -1,0 +1,148 @@
+"""The table of the access lists. Pure.
+
+    map guarded_tcp4    { 192.0.2.1 . 80 : jump lists_tcp4_89ab }
+    chain lists_tcp4_89ab { ip saddr @clients4_0123 jump refuse_tcp4; ip saddr @ranges4_4567 accept;
+                            jump refuse_tcp4 }
+    chain refuse_tcp4   { add @refused_tcp4 { ip daddr . tcp dport counter }; drop }
+
+A set of clients is named after its content, and never changes. So it can be filled in many transactions, and
+one more puts it in the place of another. Single addresses have a hash table, which is faster than intervals.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from keepalive_py.config.blocks.access_lists import AccessList
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane.access.policy import OPEN, Policy
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import BALANCE_PRIORITY, KINDS, LOOPBACK, Kind, has_port, kind_of
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Elements, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
+from keepalive_py.net import Family
+from keepalive_py.plan.table import ServiceKey
+
+CLIENT_SETS: Final = ("clients", "ranges")  # the beginnings of their names
+GUARDED, REFUSED = "guarded_", "refused_"  # before the name of a kind
+CLOSED: Final = Policy(fault="the service leaves")
+# By the name of the chain. Each sees the packets as its dataplane does: with the operator's marks and NAT.
+BEFORE_IPVS: Final = {"before_ipvs": Hook("filter", objects.INPUT, 90)}
+BEFORE_NAT: Final = {"before_nat": Hook("filter", objects.PREROUTING, -101)}
+BEFORE_BALANCE: Final = {"before_balance": Hook("nat", objects.PREROUTING, BALANCE_PRIORITY - 1)}
+
+
+def hooks(*, in_ipvs: bool, has_syn_proxy: bool) -> dict[str, Hook]:
+    """The SYN proxy answers before IPVS is reached."""
+    if in_ipvs:
+        return BEFORE_IPVS | BEFORE_NAT if has_syn_proxy else BEFORE_IPVS
+    return BEFORE_NAT | BEFORE_BALANCE
+
+
+class ClientSets:
+    """Makes the sets of each list once, and takes those of unchanged lists from `before`."""
+
+    def __init__(self, config: Config, before: ClientSets | None = None) -> None:
+        self._lists = {True: config.allow_lists, False: config.deny_lists}
+        known = before._made.items() if before else ()
+        self._made: dict[tuple[bool, str, Family], tuple[AccessList, Objects]] = {
+            key: made for key, made in known if self._lists[key[0]].get(key[1]) == made[0]
+        }
+
+    def of(self, name: str, family: Family, *, allows: bool) -> Objects:
+        if (key := (allows, name, family)) not in self._made:
+            found = self._lists[allows][name]
+            self._made[key] = found, _client_sets(found, family)
+        return self._made[key][1]
+
+
+def _client_sets(found: AccessList, family: Family) -> Objects:
+    size, version = LENGTH[family], int(DIGIT[family])
+    spans = [
+        (int(each.first), int(each.last))
+        for each in found.entries
+        if not isinstance(each, str) and each.first.version == version
+    ]
+    single: Elements = {first.to_bytes(size): MEMBER for first, last in sorted(spans) if first == last}
+    bounds: Elements = {}
+    for first, end in _joined((first, last + 1) for first, last in spans if first != last):
+        bounds[first.to_bytes(size)] = MEMBER
+        if end < 1 << 8 * size:
+            bounds[end.to_bytes(size)] = objects.INTERVAL_END
+    built = Objects()
+    for word, elements, flags in zip(CLIENT_SETS, (single, bounds), (0, objects.SET_INTERVAL), strict=True):
+        if elements:
+            name = f"{word}{version}_{_digest(b''.join(elements))}"
+            # The kernel takes a faster table for a set whose size it knows.
+            built.sets[name] = Set((rule.SOURCE[family],), flags=flags, capacity=0 if flags else len(single))
+            built.elements[name] = elements
+    return built
+
+
+def _joined(spans: Iterable[tuple[int, int]]) -> list[list[int]]:
+    """The kernel refuses intervals that overlap."""
+    joined: list[list[int]] = []
+    for first, end in sorted(spans):
+        if joined and first <= joined[-1][1]:
+            joined[-1][1] = max(joined[-1][1], end)
+        else:
+            joined.append([first, end])
+    return joined
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()[:16]
+
+
+def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets, at: Mapping[str, Hook]) -> Objects:
+    """Return the table for all services; it is empty if none has a list."""
+    built = Objects()
+    chains: dict[tuple[Kind, Policy], str] = {}
+    whole = {k.endpoint.address for k, p in policies.items() if p != OPEN and k.endpoint and not has_port(k)}
+    for key, policy in policies.items():
+        # A service without a list has to be exempt from that of a service for all ports.
+        if policy != OPEN or (key.endpoint and has_port(key) and key.endpoint.address in whole):
+            kind = kind_of(key)
+            if (kind, policy) not in chains:
+                rules = tuple(_checks(built, kind, policy, clients))
+                chains[kind, policy] = f"lists_{kind.name}_{_digest(b''.join(rules))}"
+                built.chains[chains[kind, policy]] = Chain(rules)
+            built.elements.setdefault(GUARDED + kind.name, {})[kind.encode(key)] = (chains[kind, policy], "")
+    kinds = [kind for kind in KINDS.values() if GUARDED + kind.name in built.elements]
+    for kind in kinds:
+        built.sets[GUARDED + kind.name] = Set(kind.in_packet, has_verdicts=True)
+        built.sets[REFUSED + kind.name] = Set(kind.in_packet, flags=objects.SET_DYNAMIC)
+        count = rule.only(kind.family, kind.protocol) + rule.load(*kind.in_packet)
+        built.chains[f"refuse_{kind.name}"] = Chain((count + rule.count_in(REFUSED + kind.name), rule.DROP))
+    for name, hook in at.items() if kinds else ():
+        built.chains[name] = Chain(tuple(each for kind in kinds for each in _dispatch(kind, hook)), hook)
+    return built
+
+
+def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
+    condition = b""
+    if kind.protocol is None:  # answers can have the mark, too
+        condition = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
+        if hook.number == objects.PREROUTING:
+            condition += rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
+    lookup = rule.load(*kind.in_packet) + rule.dispatch(GUARDED + kind.name)
+    for protocol in kind.protocols:
+        yield rule.only(kind.family, protocol) + condition + lookup
+
+
+def _checks(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> Iterator[bytes]:
+    """Yield the rules for a policy, and add their sets."""
+    refuse = rule.jump(f"refuse_{kind.name}")
+    for name, verdict in ((policy.deny, refuse), (policy.allow, rule.ACCEPT)):
+        if name is not None:
+            sets = clients.of(name, kind.family, allows=verdict is rule.ACCEPT)
+            built.sets.update(sets.sets)
+            built.elements.update(sets.elements)
+            for each in sets.sets:
+                yield (
+                    rule.only(kind.family) + rule.load(rule.SOURCE[kind.family]) + rule.is_in(each) + verdict
+                )
+    yield refuse if policy.fault or policy.allow is not None else rule.ACCEPT

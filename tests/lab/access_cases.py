@@ -1,0 +1,219 @@
+"""Access lists with real packets. tests/traffic runs these cases with nftables, tests/kernel with IPVS."""
+
+import contextlib
+import random
+import select
+import socket
+import threading
+import time
+
+import pytest
+
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs.nft_objects import PREROUTING, Hook
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.net import Family, Protocol
+from keepalive_py.system import upgrade
+from lab import firewall
+from lab.chain import CLIENT, PORT, VIP, VIP2, ask, both, service
+from lab.site import doctor
+
+NUMBERS = range(16, 32)
+ALLOW, DENY = "waddr_group_name good", "daddr_group_name bad"
+SILENCE = 0.3  # s after the last expected answer
+
+
+def group(kind, *lines):
+    name = {"allow": "good", "deny": "bad"}[kind]
+    return f"{kind}_address_group {name} {{\n" + "".join(f"{line}\n" for line in lines) + "}\n"
+
+
+def attempt(chain, source, address, port, protocol="TCP"):
+    opened = chain.open(chain.client, 6 if ":" in address else 4, protocol)
+    opened.bind((source, 0))
+    opened.setblocking(False)
+    opened.connect_ex((address, port))
+    if protocol == "UDP":
+        opened.send(b"?")
+    return opened
+
+
+def expect(chain, admitted, address, port=80, protocol="TCP"):
+    """All clients try at once. Just these get an answer, and the others not even a refusal."""
+    version = 6 if ":" in address else 4
+    tried = {n: attempt(chain, both(f"10.1.0.{n}")[version], address, port, protocol) for n in NUMBERS}
+
+    def answered():
+        sockets = list(tried.values())
+        readable, writable, _ = select.select(sockets, sockets if protocol == "TCP" else [], [], 0)
+        return {number for number, each in tried.items() if each in readable + writable}
+
+    eventually(lambda: answered() >= set(admitted), within=20, what=chain.daemon.tail)
+    time.sleep(SILENCE)
+    assert answered() == set(admitted), (address, port, protocol, answered(), admitted)
+    for number, each in tried.items():
+        assert not each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR), number
+        each.close()
+
+
+def drawn(generator):
+    """Return lines of both families, which may overlap, and the clients in them."""
+    lines, members = [], set()
+    for form in ("address", "address", "range", "prefix"):
+        first = generator.choice(NUMBERS[:-3])
+        first -= first % 4 if form == "prefix" else 0
+        last = first + {"address": 0, "range": 2, "prefix": 3}[form]
+        members |= set(range(first, last + 1))
+        for version, bits in ((4, 30), (6, 126)):
+            start, end = (both(f"10.1.0.{each}")[version] for each in (first, last))
+            lines.append({"address": start, "range": f"{start}-{end}", "prefix": f"{start}/{bits}"}[form])
+    return lines, members
+
+
+def test_lists_admit_and_bar_clients_of_both_families(chain):
+    for version in (4, 6):
+        chain.add_clients(version, NUMBERS)
+    generator = random.Random(1)
+    blocks = [
+        service(4, 80, ALLOW, DENY), service(6, 80, ALLOW, DENY, method="NAT"),
+        service(4, 53, DENY, protocol="UDP", method="NAT"), service(6, 53, ALLOW, protocol="UDP"),
+    ]  # fmt: skip
+    for _ in range(2):
+        (allow, allowed), (deny, denied) = drawn(generator), drawn(generator)
+        chain.run(group("allow", *allow), *blocks, group("deny", *deny))
+        expect(chain, allowed - denied, VIP[4])
+        expect(chain, allowed - denied, VIP[6])
+        expect(chain, set(NUMBERS) - denied, VIP[4], 53, "UDP")
+        expect(chain, allowed, VIP[6], 53, "UDP")
+    refused = chain.daemon.status()["refused_packets"]
+    assert [bool(each) for each in refused.values()] == [True] * 4, refused
+    assert "packets refused" in chain.ctl("status")
+    chain.run(group("allow"), group("deny"), *blocks)
+    expect(chain, NUMBERS, VIP[4])
+    assert "keepalive_py_access" not in firewall.tables(chain.node)
+
+
+def test_groups_marks_all_ports_and_the_syn_proxy(chain):
+    chain.add_clients(4, NUMBERS)
+    to_port = rule.only(Family.INET, Protocol.TCP) + rule.load(rule.DESTINATION_PORT)
+    marking = to_port + rule.compare((90).to_bytes(2)) + firewall.set_mark(7)
+    firewall.add_rules(chain.node, Hook("filter", PREROUTING, -150), marking)
+    chain.run(
+        f"global_defs {{\nsyn_proxy_rate 0\nnftables_ipvs\n}}\nvirtual_server_group g {{\n{VIP[4]} 82\n}}\n",
+        group("allow", "10.1.0.16-19"), group("deny", "0.0.0.0/0", "::/0"),
+        service(4, 0, ALLOW, head="group g"), service(4, 0, ALLOW, head="fwmark 7", method="NAT"),
+        service(4, 0, DENY, "persistence_timeout 9", head=f"{VIP2[4]} 0"), service(head=f"{VIP2[4]} 80"),
+        service(4, 83, ALLOW, "syn_proxy"),
+    )  # fmt: skip
+    for port in (82, 83, 90):
+        expect(chain, range(16, 20), VIP[4], port)
+    expect(chain, (), VIP2[4], PORT)
+    expect(chain, NUMBERS, VIP2[4], 80)
+
+
+def test_a_reload_cuts_off_a_client_and_the_doctor_names_the_list(chain):
+    (other,) = chain.add_clients(4, [16])
+    chain.run(group("deny", "10.9.0.1"), service(4, 80, DENY))
+    barred, kept = (chain.connect(source=(each, 0)) for each in (CLIENT[4], other))
+    assert all(map(ask, (barred, kept)))
+    chain.run(group("deny", "10.1.0.0/29"), service(4, 80, DENY))
+    barred.send(b"?")
+    assert ask(kept)
+    assert not select.select([barred], [], [], SILENCE)[0]
+    output = doctor(chain.node, "--control", str(chain.daemon.control), "--client", CLIENT[4], "--wait", "1")
+    output = str(output)
+    assert "deny_address_group bad has 10.1.0.0-10.1.0.7" in output, output
+    assert "not translated" not in output, output
+
+
+@contextlib.contextmanager
+def trying(chain):
+    """Let the client try all the time. Yields the ports of the attempts that got a connection."""
+    connected, attempts, stop = [], [], threading.Event()
+
+    def run():
+        while not stop.is_set():
+            with socket.socket() as each:
+                each.settimeout(0.01)
+                attempts.append(each.connect_ex((VIP[4], 80)))
+                if attempts[-1] == 0:
+                    connected.append(each.getsockname()[1])
+            time.sleep(0.03)
+
+    thread = threading.Thread(target=chain.client.inside, args=(run,))
+    thread.start()
+    try:
+        yield connected
+    finally:
+        stop.set()
+        thread.join()
+    assert len(attempts) > 20, attempts
+
+
+def test_a_barred_client_never_gets_a_connection(chain):
+    (other,) = chain.add_clients(4, [16])
+    many = [f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(5000)]
+    denying = group("deny", CLIENT[4], *many), service(4, 80, DENY, method="NAT")
+    allowing = group("allow", other), service(4, 80, ALLOW)
+
+    def is_served():
+        with contextlib.suppress(OSError):
+            return ask(chain.connect(source=(other, 0)))
+
+    with trying(chain) as connected:
+        for blocks in (denying, allowing, (service(4, 81),), denying):
+            chain.run(*blocks)
+        for _ in range(3):
+            firewall.flush_ruleset(chain.node)
+            eventually(is_served, within=20, what=chain.daemon.tail)
+        chain.daemon._call_and_wait(lambda: chain.daemon.send(upgrade.SIGNAL), "Startup complete")
+        assert is_served()
+        chain.daemon.kill()
+        time.sleep(0.1)
+        chain.run(*denying)
+        assert is_served()
+        assert "access_list_missing" not in chain.problems()
+        chain.daemon.kill()
+        chain.run(service(4, 81))
+        chain.run(*allowing)
+        chain.daemon.stop()
+    assert connected == []
+    assert firewall.tables(chain.node) == set()
+
+
+def test_a_service_with_a_faulty_list_is_not_served(chain):
+    chain.add_clients(4, NUMBERS)
+    chain.run(group("deny", "ipset:bots"), service(4, 80, DENY), service(4, 81), service(4, 82, ALLOW))
+    expect(chain, (), VIP[4], 80)
+    expect(chain, (), VIP[4], 82)
+    assert ask(chain.connect(port=81))
+    assert "deny_address_group bad has the line `ipset:bots`" in chain.problems()["access_list_missing"]
+
+
+def test_a_service_is_not_served_until_the_kernel_takes_its_list(chain):
+    with contextlib.closing(NamedTable("keepalive_py_access", str(chain.node.path))) as squatter:
+        assert squatter.own()
+        chain.run(group("deny", "10.9.0.1"), service(4, 80, DENY), service(4, 81))
+        assert "access_list_missing" in chain.problems()
+        with pytest.raises(ConnectionRefusedError):
+            chain.connect()
+        assert ask(chain.connect(port=81))
+    equal(chain.problems, {}, within=30, what="the problems")
+    eventually(lambda: chain.open(chain.client, 4).connect_ex((VIP[4], 80)) == 0, within=20, what="service")
+
+
+def test_a_kernel_that_cannot_keep_an_owned_table_gets_two(chain):
+    """No kernel makes a table persistent afterwards, so this one is answered as before Linux 6.9."""
+    chain.add_clients(4, NUMBERS)
+    firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0), table="keepalive_py_access")
+    chain.run(group("allow", "10.1.0.16-19"), service(4, 80, ALLOW))
+    everything = firewall.tables(chain.node)
+    with trying(chain) as connected:
+        firewall.flush_ruleset(chain.node)
+        assert "keepalive_py_access_owned" in firewall.tables(chain.node)
+        equal(lambda: firewall.tables(chain.node), everything, within=20, what="the tables")
+        expect(chain, range(16, 20), VIP[4])
+        chain.daemon.kill()
+        expect(chain, range(16, 20), VIP[4])
+    assert connected == []

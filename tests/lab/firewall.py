@@ -1,0 +1,33 @@
+"""What an operator's firewall does to the tables of nftables, without the program nft."""
+
+from __future__ import annotations
+
+import contextlib
+
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
+from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
+from keepalive_py.kernel.nft_table import NamedTable
+
+
+def flush_ruleset(host) -> None:
+    with contextlib.closing(NamedTable("", str(host.path))) as kernel:
+        kernel.transact([nft.message(nft.DELETE_TABLE, NLM_F_ACK, b"", family=0)])
+
+
+def tables(host) -> set[str]:
+    with contextlib.closing(NamedTable("", str(host.path))) as kernel:
+        bodies = kernel._dump(nft.message(nft.GET_TABLE, NLM_F_DUMP, b"", family=0))
+    return {nft.text_of(dict(nft.attributes(body))[1]) for body in bodies}
+
+
+def add_rules(host, hook: Hook, *rules: bytes, table: str = "own") -> None:
+    """Replace a table of the operator by one with these rules."""
+    with contextlib.closing(NamedTable(table, str(host.path))) as kernel:
+        kernel.reconcile_with(Objects({"rules": Chain(rules, hook)}))
+
+
+def set_mark(mark: int) -> bytes:
+    value = nft.nest(2, nft.attribute(1, mark.to_bytes(4, "little")))
+    load = nft.expression("immediate", nft.number(1, nft.REGISTER), value)
+    return load + nft.expression("meta", nft.number(2, nft.META_MARK), nft.number(3, nft.REGISTER))
