@@ -4,4 +4,4 @@ from lab.reloads.command import require_laws
 
 
 def test_keywords_are_added_changed_and_removed() -> None:
-    require_laws("keywords --ipvs --hosts 3")
+    require_laws("keywords", "^ipvs$", "--ipvs")

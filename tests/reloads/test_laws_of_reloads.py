@@ -8,7 +8,8 @@ from lab.reloads.command import require_laws
 
 
 def test_keywords_are_added_changed_and_removed():
-    require_laws("keywords")
+    """All scenes take eight minutes of CPU time, and are among the longer runs."""
+    require_laws("keywords", "^(vrrp 1|services|checks 2|shared [24]|blocks)$")
 
 
 def test_keywords_that_need_a_restart_are_refused():
@@ -16,9 +17,9 @@ def test_keywords_that_need_a_restart_are_refused():
 
 
 def test_random_pairs():
-    require_laws("pairs 12 --members 4")
+    require_laws("pairs", "12", "--members", "4")
 
 
 @pytest.mark.parametrize("way", ["rollback", "rollout", "upgrade"])
 def test_the_other_ways_to_a_configuration(way):
-    require_laws(f"pairs 2 --members 2 --way {way}")
+    require_laws("pairs", "2", "--members", "2", "--way", way)

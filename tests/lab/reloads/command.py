@@ -14,12 +14,12 @@ from lab import needs
 TESTS = Path(__file__).resolve().parents[2]
 
 
-def require_laws(words: str) -> None:
+def require_laws(*words: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("lacking: root")
     needs.load("ip_vs")
     done = subprocess.run(
-        [sys.executable, "-m", "lab.reloads", *words.split()],
+        [sys.executable, "-m", "lab.reloads", *words, "--hosts", "3"],
         env={**os.environ, "PYTHONPATH": str(TESTS)}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         text=True, timeout=1800, check=False,
     )  # fmt: skip

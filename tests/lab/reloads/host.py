@@ -252,11 +252,12 @@ class Host:
         return dict(self._waits)
 
     async def wait_quiet(self, seconds: float) -> bool:
-        """Wait until the kernel has not changed, and no script has run and no mail has come, for so long.
+        """Wait for so long without a change of the kernel or of adverts, and without a script or a mail.
         Time without a processor counts less."""
         start, since, before = time.time(), 0.0, {}
         while time.time() < start + LIMIT / 4 + seconds:
-            if since < max(start, self.watcher.changed_at, self.servers.notified_at, NOTES.stat().st_mtime):
+            changes = self.watcher.changed_at, self.wire.changed_at, self.servers.notified_at
+            if since < max(start, *changes, NOTES.stat().st_mtime):
                 since, before = time.time(), self._waits_for_cpu()
             if (quiet := time.time() - since) >= seconds:
                 waited = max(wait - before.get(pid, 0) for pid, wait in self._waits_for_cpu().items()) / 1e9

@@ -20,6 +20,7 @@ ICMP, TCP, UDP, AH, ICMP6, VRRP = 1, 6, 17, 51, 58, 112
 OBSOLETE_OPTION = 11  # of TCP
 FIXED_PORTS = range(10000, 13000)  # of `bind_port`
 BURST_GAP = 0.6  # s between the packets of one burst at most
+STATES = ("priority", "state")  # the fields that follow a tracker or a neighbour
 BFD_STATES = ("AdminDown", "Down", "Init", "Up")
 
 
@@ -34,6 +35,7 @@ class Packet(NamedTuple):
 class Wire:
     def __init__(self) -> None:
         self._packets: dict[str, list[Packet]] = defaultdict(list)  # by subject
+        self.changed_at = 0.0  # of STATES
         self._handshakes: set[bytes] = set()
         self._sockets = []
         for side in ("front", "back"):
@@ -60,7 +62,10 @@ class Wire:
                 if link != "lo" and (found := self._decode(frame)):
                     seconds, microseconds = struct.unpack("ll", stamp)
                     packet = Packet(seconds + microseconds / 1e6, found[0], {**found[1], "link": link})
-                    self._packets[packet.subject].append(packet)
+                    same = self._packets[packet.subject]
+                    if same and any(same[-1].fields.get(name) != packet.fields.get(name) for name in STATES):
+                        self.changed_at = packet.at
+                    same.append(packet)
 
     def _decode(self, frame: bytes) -> tuple[str, dict[str, object]] | None:
         kind, packet = frame[12:14], frame[14:]

@@ -38,3 +38,18 @@ async def test_the_address_stays_when_its_services_change(mock_daemon, monkeypat
     await lb.advance(10)
 
     assert [each.kind for each in log.after(before)[0] if each.kind.startswith(("vip", "vrrp"))] == []
+
+
+@pytest.mark.parametrize(("is_healthy", "states"), [(True, []), (False, ["FAULT"])])
+async def test_a_new_tracked_service_counts_after_its_first_check(mock_daemon, is_healthy, states):
+    lb = await mock_daemon(VRRP % 80 + services(80))
+    await lb.advance(10)
+    log = lb.runtime.event_log
+    before = log.number
+    server = "real_server 10.0.0.2 80 {\nalpha\ndelay_loop 2\nTCP_CHECK {\n}\n}"
+    await lb.reload(VRRP % 81 + services(80) + services(81).replace("real_server 10.0.0.1 80 {\n}", server))
+    if not is_healthy:
+        lb.fail("10.0.0.2:80")
+    await lb.advance(10)
+
+    assert [each.fields["state"] for each in log.after(before)[0] if each.kind == "vrrp_state"] == states
