@@ -256,6 +256,7 @@ class Host:
         Time without a processor counts less."""
         start, since, before = time.time(), 0.0, {}
         while time.time() < start + LIMIT / 4 + seconds:
+            self.wire.read()
             changes = self.watcher.changed_at, self.wire.changed_at, self.servers.notified_at
             if since < max(start, *changes, NOTES.stat().st_mtime):
                 since, before = time.time(), self._waits_for_cpu()
