@@ -437,6 +437,11 @@ STATES = {
     "smtp_alert": V(also=MAIL, drill=HIGHER),
 }  # fmt: skip
 add("vrrp_instance", "vrrp 1", PLAIN, VI, STATES)
+TRACKING = [
+    service(head=f"virtual_server 10.1.0.# {port}") + instance(f"track_service {{ 10.1.0.#:{port} }}")
+    for port in (80, 81)
+]
+add("", "vrrp 1", PLAIN, "", {"virtual_server": whole(*TRACKING)})
 SECOND = "vrrp_instance N#b { interface eth2; virtual_router_id #; version 3; advert_int 0.2; " + NO_REPEAT
 SECOND += "virtual_ipaddress { 10.3.1.# } }"
 SYNC = "vrrp_sync_group N#g"
@@ -859,6 +864,8 @@ shared(
     {"require_module": V("printk", "tcp_cubic", unseen="not each host can tell that a module is absent")},
     **BGP,
 )
+PORTS = [service(head=f"virtual_server 10.4.0.# {port}") for port in (81, 82)]
+add("", "shared 2", ANNOUNCED, "", {"virtual_server": whole(*PORTS)}, programs=("bird",))
 shared(6, {"uplink": V("a { interface eth3 }", "a { interface eth2 }")}, **BGP)
 add("bgp_announcer/uplink", "shared 7", ANNOUNCED, "bgp_announcer|uplink a", {
     "interface": V("eth2", "eth3", "eth0"),
