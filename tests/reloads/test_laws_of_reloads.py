@@ -1,6 +1,6 @@
 """A reload ends where a fresh start would, and interrupts nothing that both configurations have.
 
-The daemons use the nftables dataplane; tests/kernel/test_reloads.py has the keywords that need IPVS.
+The daemons use the nftables dataplane. docs/development.md has the commands for all keywords and for IPVS.
 """
 
 import pytest
@@ -9,7 +9,8 @@ from lab.reloads.command import require_laws
 
 def test_keywords_are_added_changed_and_removed():
     """All scenes take eight minutes of CPU time, and are among the longer runs."""
-    require_laws("keywords", "^(vrrp 1|services|checks 2|shared [24]|blocks)$")
+    scenes = "^(services|checks 2|shared 4|blocks)$"
+    require_laws("keywords", f"{scenes}|^virtual_server$|unicast_ttl|instance/(unicast_peer|use_vmac)$")
 
 
 def test_keywords_that_need_a_restart_are_refused():

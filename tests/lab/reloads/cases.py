@@ -810,6 +810,7 @@ ANNOUNCER = (
 VIP = "virtual_server 10.4.0.# 80"
 ANNOUNCED = ANNOUNCER + service(head=VIP)
 FLAPPING = {"context": ANNOUNCER + service(checked(pace=QUICK.replace("0.25", "0.3")), VIP), "drill": FAIL}
+SLOWLY = QUICK.replace("0.25", "0.75")
 HALF = ANNOUNCED + service(checked(DEAD), "virtual_server 10.4.0.# 81")
 UNFIT = ANNOUNCER + service(checked(DEAD), VIP)
 ATTRIBUTES = {
@@ -829,7 +830,7 @@ shared(1, {
     **ATTRIBUTES,
 }, **BGP)  # fmt: skip
 shared(2, {
-    "withdraw_after": V(2, 0, **FLAPPING),
+    "withdraw_after": V(9, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), drill=FAIL),
     "not_announced_interface": V("hold3", "none", context=UNFIT),
     "sorry_server_counts": V(context=UNFIT + f"{VIP} {{ sorry_server 10.2.1.# 80 }}"),
     "on_stop": V("keep", "withdraw", shows=AT_STOP + "address 10.4"),

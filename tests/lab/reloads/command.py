@@ -9,15 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from lab import needs
-
 TESTS = Path(__file__).resolve().parents[2]
 
 
 def require_laws(*words: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("lacking: root")
-    needs.load("ip_vs")
     done = subprocess.run(
         [sys.executable, "-m", "lab.reloads", *words, "--hosts", "3"],
         env={**os.environ, "PYTHONPATH": str(TESTS)}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,

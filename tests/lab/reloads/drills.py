@@ -21,7 +21,7 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
-from lab.reloads.host_state import Facts, Seconds, file_facts
+from lab.reloads.host_state import IPVS, Facts, Seconds, file_facts
 from lab.reloads.network import LAB, LOG, NOTES, inside, run
 from lab.reloads.wire import VRRP, bursts
 
@@ -229,10 +229,10 @@ class Drills:
     async def intrude(self) -> None:
         """Add a service to the table of IPVS."""
         await asyncio.to_thread(run, "ipvsadm -A -t 10.1.9.9:80")
-        await asyncio.sleep(4)
-        stays = "10.1.9.9" in await asyncio.to_thread(run, "ipvsadm -Sn")
-        self.facts["leaves a foreign service"] = stays
-        if stays:
+        self.facts["leaves a foreign service"] = not await until(
+            lambda: "0A010909" not in IPVS.read_text(), 8
+        )
+        with contextlib.suppress(RuntimeError):
             await asyncio.to_thread(run, "ipvsadm -D -t 10.1.9.9:80")
 
     async def schedule(self) -> None:

@@ -26,8 +26,8 @@ from lab.reloads.watcher import Sighting
 # Facts that a busy machine can change. A difference in them counts if each run of the trial has it.
 TIMED = re.compile(
     r"`(after the stop: )?(probe|request|retry|returns|departures|withdrawals|priorities|log lines|burst"
-    r"|starts slowly|gratuitous|answers to|preempts|losses|note|mail|webhook|(advert|bfd) [^`]* pace)\b"
-    r"|look the same"
+    r"|starts slowly|yields|leaves|gratuitous|answers to|preempts|losses|note|mail|webhook"
+    r"|(advert|bfd) [^`]* pace)\b|look the same"
 )
 # What stays after its keyword: files of a state directory, the pid file of the checks as in keepalived, and
 # the rules for connections that began with a SYN cookie, but not the choice of new ones.
