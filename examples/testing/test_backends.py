@@ -29,13 +29,6 @@ async def web(scripted_server):
     return await scripted_server("http")
 
 
-async def test_in_real_time(live_daemon, web):
-    lb = await live_daemon(CONFIG.format(web=web))
-    await lb.expect_table({"TCP 192.0.2.10:80": {web.endpoint: 1}})
-    await web.fail()
-    await lb.expect_event("server_down", server=web.endpoint, reason="status")
-
-
 @pytest.mark.parametrize(
     ("behaviour", "reason"),
     [("fail", "status"), ("refuse", "refused"), ("hang", "timeout"), ("blackhole", "timeout")],

@@ -18,6 +18,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
@@ -38,6 +39,7 @@ TOLERANCE = 0.5  # s, half an advert interval: real processes start, wake and ru
 SHIFTS = (0.0, -0.1, 0.1, -0.25, 0.25)  # s
 POLL_INTERVAL = 0.01  # s
 NICE = -15
+AUTOGROUP = Path("/proc/self/autogroup")
 PROCESS = 'vrrp_track_process web {\n process "DIRECTORY/web 600"\n}\n'
 
 
@@ -304,6 +306,10 @@ def real_runs(request, tmp_path_factory):
         # The threads that note the times, and the daemons, inherit it: other suites must not make them late.
         stack.callback(os.setpriority, os.PRIO_PROCESS, 0, os.getpriority(os.PRIO_PROCESS, 0))
         os.setpriority(os.PRIO_PROCESS, 0, NICE)
+        with suppress(OSError):  # between sessions only this one counts (sched(7))
+            before = AUTOGROUP.read_text().rpartition(" ")[2]
+            AUTOGROUP.write_text(str(NICE))
+            stack.callback(AUTOGROUP.write_text, before)
         preload = Preload()
         stack.callback(preload.close)
         pool = stack.enter_context(ThreadPoolExecutor(int(os.environ.get("MAX_PARALLEL", "7"))))
