@@ -40,7 +40,7 @@ SHIFTS = (0.0, -0.1, 0.1, -0.25, 0.25)  # s
 POLL_INTERVAL = 0.01  # s
 NICE = -15
 AUTOGROUP = Path("/proc/self/autogroup")
-PROCESS = 'vrrp_track_process web {\n process "DIRECTORY/web 600"\n}\n'
+PROCESS = "vrrp_track_process web {\n process DIRECTORY/web 600\n}\n"
 
 
 def split(pair, steps):
@@ -215,7 +215,7 @@ class RecordedPair(Pair):
         text = self.a.daemon.config.read_text()
         interval = float(next(iter(re.findall(r"advert_int (\S+)", text)), 1))
         changes = [change for observed in self.observed.values() for change in observed.changes]
-        ticks = [(max(at for line, at in changes if " MASTER " in line), interval)]
+        ticks = [(max((at for line, at in changes if " MASTER " in line), default=0.0), interval)]
         if "vrrp_script" in text or "vrrp_track_process" in text:
             ticks.append((self.actions[0].at, 1.0))
         now = time.monotonic()
