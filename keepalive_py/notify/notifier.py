@@ -22,6 +22,10 @@ if TYPE_CHECKING:
 STOP_TIMEOUT: Final = 1.0  # s for scripts and mails, as in keepalived
 
 
+def _script_account(defs: GlobalDefs) -> object:
+    return defs.script_user, defs.script_group
+
+
 class Notifier(Component):
     """The component. `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError),
     `wall_time` is the time in mails."""
@@ -53,11 +57,12 @@ class Notifier(Component):
 
         A FIFO with the same settings stays open and keeps its reader, unless it was removed or replaced:
         then no new reader could open it."""
+        has_other_user = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
         self.mailer.settings = self.settings.mail
         configured = self._configured_fifos()
         for settings, fifo in list(self.fifos.items()):
-            if settings not in configured or not fifo.is_present():
+            if settings not in configured or not fifo.is_present() or (has_other_user and settings.script):
                 self._close_fifo(settings)
         for settings in configured:
             if settings not in self.fifos:

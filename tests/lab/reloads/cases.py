@@ -99,7 +99,7 @@ NOTE = ('"/run/lab/bin/note N# one"', '"/run/lab/bin/note N# two"')
 MAIL = defs(
     "smtp_server 10.2.9.1; notification_email { a@example.org }; notification_email_from n@example.org"
 )
-FIFO = defs('notify_fifo /run/out/events; notify_fifo_script "/run/lab/bin/reader all"')
+FIFO = defs('notify_fifo /run/out/events; notify_fifo_script "/run/lab/bin/reader all" root')
 CPUS = sorted(os.sched_getaffinity(0))
 
 # ------------------------------------------------------------ virtual servers
@@ -708,7 +708,9 @@ shared(3, {
     "json_dump_file": V("/run/out/1/json", "/run/out/2/json", **DUMP),
     "notification_email_from": V("one@example.org", "two@example.org", **MAILING, shows="^mail "),
     "smtp_alert_vrrp": V(also=MAIL, drill=HIGHER),
-    "script_user": V("root", "nobody", "daemon", context=ASKING),
+    "script_user": V("root", "nobody", "daemon", context=ASKING, also=defs(
+        'lvs_notify_fifo /run/out/own nobody; lvs_notify_fifo_script "/run/lab/bin/reader own"'
+    )),
     "vrrp_mcast_group4": V("224.0.0.118", "224.0.0.119"),
     "vrrp_min_garp": V(drill=HIGHER),
     "disable_local_igmp": V(context=VMAC, shows="^nft ip keepalived"),
@@ -823,7 +825,7 @@ REPORTED = "it only changes what `status` reports"
 DRAIN = "it acts while an address drains, which has ended on a settled host"
 BGP = {"block": "bgp_announcer", "context": ANNOUNCED, "programs": ("bird",)}
 shared(1, {
-    "announce_after": V(0, 2, **FLAPPING),
+    "announce_after": V(0, 2.5, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), drill=FAIL),
     "rule": V("any", "at_least 2", context=HALF),
     "drain_interface": V("hold2", "hold3", unseen=DRAIN),
     "vip": whole("vip 10.4.1.# { }", also=service(head="virtual_server 10.4.1.# 80")),
