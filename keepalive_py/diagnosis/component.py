@@ -14,11 +14,13 @@ from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import Conditions, is_shared
 from keepalive_py.diagnosis.config_checks import repaired_settings
+from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
 from keepalive_py.diagnosis.host import local_programs
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
@@ -293,12 +295,14 @@ def _find_obstacles(
 
 def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:
     with contextlib.closing(NodeChecks(config, dataplane)) as checks:
+        differences = Differences(checks, Policies(config))
         return merged(
             problem
             for vs in config.virtual_servers[start : start + BATCH_SIZE]
             for service in islice(services_of(config, [vs]), MAX_ADDRESSES)
-            for problem in problems_of(
-                checks.examine(replace(service, servers=service.servers[:MAX_SERVERS]))
+            for problem in (
+                *problems_of(checks.examine(replace(service, servers=service.servers[:MAX_SERVERS]))),
+                *differences.of(service),
             )
         )
 

@@ -22,6 +22,7 @@ from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.diagnosis import blockers, mtu
 from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
+from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.evidence import Evidence, weigh
 from keepalive_py.diagnosis.half_open import HALF_OPEN, MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample
 from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
@@ -186,6 +187,7 @@ class Doctor:
         # Only conntrack lists the source that another NAT has given.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
+        differences = Differences(checks, self._lists)
         half_open = {each[:5] for each in tracker.stuck}
         for service, report in examined:
             address, seen = service.address, sightings.get(service.key, [])
@@ -209,6 +211,7 @@ class Doctor:
                 may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
             )  # fmt: skip
             report.findings = weigh(service, report.findings, evidence)
+            report.findings += [failed(Step.FIREWALL, each) for each in differences.of(service)]
             if barred and not report.is_seen:  # beside clients that are served, the list does its job
                 report.findings.append(self._barred(service, *next(iter(barred.items()))))
 

@@ -52,6 +52,7 @@ class NamedTable(NfTables):
         super().__init__(namespace)
         self.name = name
         self.codec = TableCodec(name)
+        self.owner_flags: int | None = None  # those of `own`
 
     def remove(self) -> None:
         if self.exists():
@@ -65,7 +66,13 @@ class NamedTable(NfTables):
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
             return False
+        self.owner_flags = flags
         return True
+
+    def _replacement(self) -> list[bytes]:
+        if self.owner_flags is None:
+            return self.codec.replacement()
+        return [*self.codec.deletion(), self.codec.owned_creation(self.owner_flags)]
 
     def reconcile_with(self, wanted: Objects) -> None:
         """Make the table have just these objects. If only elements differ, the sets that packets fill keep
@@ -76,7 +83,7 @@ class NamedTable(NfTables):
             frame.elements = found.sets
             self.transact(list(self.codec.changes(frame, wanted)))
         else:
-            self.transact([*self.codec.replacement(), *self.codec.changes(Objects(), wanted)])
+            self.transact([*self._replacement(), *self.codec.changes(Objects(), wanted)])
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
         """Sets whose names begin with one of `without_elements` are returned as empty."""
@@ -122,6 +129,11 @@ class NamedTable(NfTables):
         for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name)):
             elements.update(objects.decode_elements(body))
         return elements
+
+    def expirations(self, name: str) -> Iterator[tuple[bytes, int]]:
+        """Yield the elements of a set, each with the milliseconds that it has left."""
+        for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name)):
+            yield from objects.decode_expirations(body)
 
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""

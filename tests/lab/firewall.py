@@ -6,8 +6,10 @@ import contextlib
 
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
+from keepalive_py.kernel.codecs.nft_expressions import translate_destination
 from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family
 
 
 def flush_ruleset(host) -> None:
@@ -31,3 +33,11 @@ def set_mark(mark: int) -> bytes:
     value = nft.nest(2, nft.attribute(1, mark.to_bytes(4, "little")))
     load = nft.expression("immediate", nft.number(1, nft.REGISTER), value)
     return load + nft.expression("meta", nft.number(2, nft.META_MARK), nft.number(3, nft.REGISTER))
+
+
+def translate_to(address: bytes, port: int) -> bytes:
+    loads = (
+        nft.expression("immediate", nft.number(1, nft.REGISTER + at), nft.nest(2, nft.attribute(1, value)))
+        for at, value in enumerate((address, port.to_bytes(2)))
+    )
+    return b"".join(loads) + translate_destination(Family.INET, with_port=True)

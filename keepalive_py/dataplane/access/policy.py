@@ -7,11 +7,10 @@ from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.dataplane.nftables.support import FTP_PORT
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
-
-FTP_PORT: Final = 21
 
 
 class Policy(NamedTuple):

@@ -20,7 +20,15 @@ from keepalive_py.config.model import Config
 from keepalive_py.dataplane.access.policy import OPEN, Policy
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_frame import BALANCE_PRIORITY, KINDS, LOOPBACK, Kind, has_port, kind_of
+from keepalive_py.kernel.codecs.nft_frame import (
+    BALANCE_PRIORITY,
+    IS_REQUEST,
+    KINDS,
+    LOOPBACK,
+    Kind,
+    has_port,
+    kind_of,
+)
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Elements, Hook, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.net import Family
@@ -127,7 +135,7 @@ def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
     if kind.protocol is None:  # answers can have the mark, too
         condition = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
         if hook.number == objects.PREROUTING:
-            condition += rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
+            condition += IS_REQUEST
     lookup = rule.load(*kind.in_packet) + rule.dispatch(GUARDED + kind.name)
     for protocol in kind.protocols:
         yield rule.only(kind.family, protocol) + condition + lookup

@@ -20,6 +20,7 @@ from typing import Final
 
 from keepalive_py.config.model import Forwarding, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fullnat.older_flows import OlderFlows
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
 from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
@@ -28,7 +29,7 @@ from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED
 from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
-from keepalive_py.net import Address, family_of
+from keepalive_py.net import Address, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -270,6 +271,19 @@ class FullnatSnatDataplane(SnatDataplane):
     def __init__(self, *, namespace: str | None = None) -> None:
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
         super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
+        self._older_flows = OlderFlows(namespace)
+
+    async def apply(self, steps: Sequence[Step]) -> list[StepError]:
+        added = {step.key for step in steps if isinstance(step, AddDestination)} - self._fullnat_services
+        refusals = await super().apply(steps)
+        self._older_flows.delete(
+            key for key in added & self._fullnat_services if key.protocol is Protocol.UDP
+        )
+        return refusals
+
+    async def close(self) -> None:
+        await self._older_flows.wait()
+        await super().close()
 
     @property
     def in_kernel(self) -> bool:

@@ -110,7 +110,11 @@ def _unused(evidence: str, remedy: str, where: str = "") -> Problem:
 def _substitutions(config: Config) -> Iterator[Problem]:
     services: dict[str, list[ServiceKey]] = defaultdict(list)
     for vs in config.virtual_servers:
-        for slot in slots(vs, config):
+        own = list(slots(vs, config))
+        if vs.persistence_timeout and config.global_defs.nftables_ipvs is not None and len(own) > 1:
+            text = "in spite of nftables_ipvs, each address and port of a group has its own persistence"
+            services[text].append(own[0].service.key)
+        for slot in own:
             for text in substitutions(slot.service):
                 services[text].append(slot.service.key)
     for text, (first, *others) in services.items():

@@ -55,6 +55,10 @@ class NftablesDataplane(SnatDataplane):
         self._nat = DestinationNat(namespace)
         super().__init__(self._nat, FullnatSysctls(namespace, with_ipvs=False), namespace)
 
+    def watch(self, changed: Callable[[], None]) -> None:
+        super().watch(changed)
+        self._nat.watch(changed)
+
     def _inner_tables(self) -> Sequence[NfTables]:
         return [self._nat.table]
 
@@ -70,6 +74,7 @@ class DestinationNat:
         self._namespace = namespace
         self._table: ServiceTable | None = None
         self._table_lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        self._may_modernize = False
         self._statistics = Statistics()
         self._statistics_lock = threading.Lock()
         # What `flows.delete_stale` has yet to get.
@@ -99,7 +104,8 @@ class DestinationNat:
             self._table = None
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Do nothing: SnatDataplane watches both tables."""
+        """SnatDataplane watches both tables. Only the daemon calls this, and not a mere reader."""
+        self._may_modernize = True
 
     async def _with_table(self, work: Callable[[ServiceTable], T]) -> T:
         def locked() -> T:
@@ -117,6 +123,9 @@ class DestinationNat:
 
     async def read(self) -> Table:
         self._start_sweep()
+        if self._may_modernize:
+            await self._with_table(ServiceTable.modernize)
+            self._may_modernize = False
         return await self._with_table(
             lambda table: {key: placed.entry for key, placed in table.read().services.items()}
         )

@@ -30,6 +30,7 @@ class Contents:
     service."""
 
     kinds: frozenset[Kind] = frozenset()
+    renews: bool = False  # of the frame
     services: dict[ServiceKey, PlacedService] = field(default_factory=dict)
     group_sets: set[str] = field(default_factory=set)
     debris: Objects = field(default_factory=Objects)
@@ -38,12 +39,16 @@ class Contents:
 def contents_of(listing: Listing) -> Contents:
     """Interpret a listing, which is used up."""
     kinds = frozenset(kind for kind in KINDS.values() if kind.services in listing.sets)
-    shared = frame(kinds)
+    renews = listing.has(frame(kinds, True))
+    shared = frame(kinds, renews)
     if not listing.has(shared):
         return Contents()
     groups = {name for name in listing.sets if name.startswith(("slots", "servers"))}
-    contents = Contents(kinds, group_sets=groups)
+    contents = Contents(kinds, renews and bool(kinds), group_sets=groups)
     for placed in list(_described(listing, kinds)):
+        names = (f"usable_{placed.clients_map(with_port=each)}" for each in services.port_modes(placed.entry))
+        if placed.entry.service.persistence_timeout and not all(name in listing.sets for name in names):
+            placed = placed._replace(renews=False)  # noqa: PLW2901
         with contextlib.suppress(*NOT_OURS):
             if listing.has(own := services.objects_of(placed)):
                 listing.remove(own)
@@ -70,7 +75,7 @@ def _described(listing: Listing, kinds: frozenset[Kind]) -> Iterator[PlacedServi
     for kind in kinds:
         for raw, (_, comment) in listing.sets[kind.services].items():
             with contextlib.suppress(*NOT_OURS):
-                entry, number, slots = services.parse_service(kind.decode(raw), comment)
+                entry, number, slots = services.parse_service(kind.decode(raw), comment)[:3]
                 for _, destination in sorted(servers.get(NUMBER.pack(number), ()), key=itemgetter(0)):
                     entry.destinations[destination.endpoint] = destination
                 yield services.place(entry, number, min(slots, SLOT_RANGE))

@@ -26,7 +26,7 @@ from keepalive_py.dataplane.nftables.support import HASHING
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import has_port, kind_of, target_fields
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
 from keepalive_py.net import Endpoint, Family
 from keepalive_py.plan import schedule
 from keepalive_py.plan.desired import HOST_NETMASK
@@ -43,11 +43,13 @@ NO_TUNNEL: Final = Tunnel()
 
 
 class PlacedService(NamedTuple):
-    """A service with the number that names its objects, and the count of its slots."""
+    """A service with the number that names its objects, and the count of its slots. Without `renews` its
+    persistence has the rules of earlier releases, which only see the first packet of a connection."""
 
     entry: ServiceEntry
     number: int
     slots: int
+    renews: bool = True
 
     def group_set(self, word: str) -> str:
         return f"{word}{nft.DIGIT[self.entry.service.key.family]}_{self.number // GROUP_SIZE}"
@@ -73,6 +75,18 @@ def target_of(key: ServiceKey, server: Endpoint) -> bytes:
     """Encode the new destination of packets. A server with port 0 gets the port that the client used."""
     port = server.port or (key.endpoint.port if key.endpoint else 0)
     return server.address.packed + PORT.pack(port) if port else server.address.packed
+
+
+def targets(placed: PlacedService) -> set[bytes]:
+    """Return the targets of the servers that may have persistent clients."""
+    key, destinations = placed.entry.service.key, placed.entry.destinations.values()
+    return {target_of(key, each.endpoint) for each in destinations if each.weight}
+
+
+def client_mask(service: Service) -> bytes:
+    family = service.key.family
+    bits = service.netmask if family is Family.INET else (1 << 128) - (1 << 128 - service.netmask)
+    return bits.to_bytes(nft.LENGTH[family])
 
 
 def _scheduled(entry: ServiceEntry) -> list[tuple[Endpoint, int]]:
@@ -176,8 +190,7 @@ def _add_persistence(placed: PlacedService, built: Objects) -> list[bytes]:
     kind, family, chain = kind_of(service.key), service.key.family, f"remember_{placed.number}"
     client = rule.load(rule.SOURCE[family])
     if service.netmask != HOST_NETMASK[family]:
-        bits = service.netmask if family is Family.INET else (1 << 128) - (1 << 128 - service.netmask)
-        client += rule.mask(bits.to_bytes(nft.LENGTH[family]))
+        client += rule.mask(client_mask(service))
     recall, remember = [], []
     modes = port_modes(placed.entry)
     for with_port in reversed(modes):
@@ -185,7 +198,12 @@ def _add_persistence(placed: PlacedService, built: Objects) -> list[bytes]:
         built.sets[name] = Set((rule.SOURCE[family],), target, flags=SET_DYNAMIC | SET_TIMEOUT)
         recall.append(client + _translate(name, family, with_port))
         update = client + rule.remember_in(name, target, service.persistence_timeout)
-        if len(modes) == 1:
+        if placed.renews:  # a connection to a server that is drained must not bring its client back
+            usable, size = f"usable_{name}", rule.length_of(target)
+            built.sets[usable] = Set(target)
+            built.elements[usable] = {each: MEMBER for each in sorted(targets(placed)) if len(each) == size}
+            remember.append(rule.load(*target) + rule.is_in(usable) + update)
+        elif len(modes) == 1:
             remember.append(update)
         else:
             servers = (each for each in placed.entry.destinations if bool(each.port) == with_port)

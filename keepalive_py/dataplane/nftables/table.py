@@ -5,13 +5,15 @@ All changes of one service are one transaction, so a client never meets a part o
 
 from __future__ import annotations
 
+import contextlib
 import errno
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
-from itertools import count
+from itertools import chain, count
 from typing import Final
 
 from keepalive_py.dataplane.nftables import services
+from keepalive_py.dataplane.nftables.former_clients import FormerClients
 from keepalive_py.dataplane.nftables.reading import Contents, contents_of
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -25,6 +27,7 @@ from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 FEATURE: Final = "NAT by nftables"
 MAX_ATTEMPTS: Final = 3  # at what packets or the kernel change at the same time
 MAX_TRANSACTION_ELEMENTS: Final = 30_000
+MAX_CLIENT_MESSAGES: Final = 4  # of one transaction
 NOTHING: Final = Objects()
 
 Change = tuple[ServiceKey, PlacedService | None]  # None: remove the service
@@ -38,6 +41,7 @@ class ServiceTable(NamedTable):
 
     def __init__(self, namespace: str | None = None) -> None:
         super().__init__(SERVICES_TABLE, namespace)
+        self._namespace = namespace
         self._contents = Contents()
         self._is_read = False
         self._generation = -1  # of the kernel, if no other socket has changed a table since the reading
@@ -92,6 +96,10 @@ class ServiceTable(NamedTable):
             self.remove()
         return errors
 
+    def modernize(self) -> None:
+        """Give the services that an earlier release has written the present rules. Their clients stay."""
+        self.change({key: each.entry for key, each in self.contents.services.items() if not each.renews})
+
     def _change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
         errors: dict[ServiceKey, KernelError] = {}
         batch: list[Change] = []
@@ -99,7 +107,7 @@ class ServiceTable(NamedTable):
         for key, entry in entries.items():
             old, new = self.contents.services.get(key), None
             if entry is not None:
-                new = services.place(entry, *(old[1:] if old else (next(self._free_numbers), 0)))
+                new = services.place(entry, *(old[1:3] if old else (next(self._free_numbers), 0)))
             if either := new or old:
                 batch.append((key, new))
                 elements += either.slots
@@ -111,14 +119,19 @@ class ServiceTable(NamedTable):
     def _commit(self, batch: list[Change]) -> dict[ServiceKey, KernelError]:
         """Apply the changes. A batch that is refused is halved, so that the error stays with its service."""
         contents = self._contents
+        clients = list(self._encode_former_clients(batch))
         try:
-            self._write(self._encode(batch))
+            self._write([*self._encode(batch), *clients[:MAX_CLIENT_MESSAGES]])
         except KernelError as error:
             is_stale = error.errno != errno.EMSGSIZE and self.generation() != self._generation
             if len(batch) == 1 or is_stale:
                 return {key: error for key, _ in batch}
             return self._commit(batch[: len(batch) // 2]) | self._commit(batch[len(batch) // 2 :])
+        for message in clients[MAX_CLIENT_MESSAGES:]:
+            with contextlib.suppress(KernelError):  # one of them has got another server meanwhile
+                self._write([message])
         contents.kinds |= {kind_of(key) for key, _ in batch}
+        contents.renews = self._has_persistence(batch)
         contents.debris = Objects()
         left = []
         for key, new in batch:
@@ -126,20 +139,38 @@ class ServiceTable(NamedTable):
             if new is not None:
                 contents.services[key] = new
                 contents.group_sets.update(services.group_sets(new))
-                if old and new.entry.service.persistence_timeout and _targets(old) - _targets(new):
+                if (
+                    old
+                    and new.entry.service.persistence_timeout
+                    and services.targets(old) - services.targets(new)
+                ):
                     left.append(new)
         for placed in left:
             self._forget_clients(placed)
         return {}
 
+    def _has_persistence(self, batch: list[Change]) -> bool:
+        """Return whether any service has it after these changes."""
+        changed, known = dict(batch), self._contents.services if self._contents.renews else {}
+        after = chain(changed.values(), (each for key, each in known.items() if key not in changed))
+        return any(each and each.entry.service.persistence_timeout for each in after)
+
+    def _encode_former_clients(self, batch: list[Change]) -> Iterator[bytes]:
+        former = FormerClients(self._namespace)
+        for key, new in batch:
+            if new and new.entry.service.persistence_timeout and key not in self._contents.services:
+                for name, clients in former.of(new):
+                    yield from self.codec.add_expiring(name, clients)
+
     def _encode(self, batch: list[Change]) -> list[bytes]:
         contents, before, after = self._contents, Objects(), Objects()
         if contents.kinds:
             messages = list(self.codec.changes(contents.debris, NOTHING))
-            before.add(frame(contents.kinds))
+            before.add(frame(contents.kinds, contents.renews))
         else:
             messages = self.codec.replacement()
-        after.add(frame(contents.kinds | {kind_of(key) for key, _ in batch}))
+        kinds = contents.kinds | {kind_of(key) for key, _ in batch}
+        after.add(frame(kinds, self._has_persistence(batch)))
         for key, new in batch:
             if old := contents.services.get(key):
                 before.add(services.objects_of(old))
@@ -159,7 +190,7 @@ class ServiceTable(NamedTable):
 
     def _forget_clients(self, placed: PlacedService) -> None:
         """Let the persistent clients of servers that left, or have weight 0, get another server."""
-        targets = _targets(placed)
+        targets = services.targets(placed)
         for with_port in services.port_modes(placed.entry):
             name = placed.clients_map(with_port=with_port)
             for _ in range(MAX_ATTEMPTS):
@@ -185,8 +216,3 @@ class ServiceTable(NamedTable):
                 stale = [key for key in self.counters(name) if key[: kind.key_length] not in kept]
                 for message in self.codec.delete_elements(name, stale):
                     self._write([message])
-
-
-def _targets(placed: PlacedService) -> set[bytes]:
-    key, destinations = placed.entry.service.key, placed.entry.destinations.values()
-    return {services.target_of(key, each.endpoint) for each in destinations if each.weight}

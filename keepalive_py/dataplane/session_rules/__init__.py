@@ -6,6 +6,8 @@
 | `timeouts` | connection tracking keeps a session as long as IPVS does, and leaves DR and TUN alone; pure |
 | `unknown_packets` | packets for a routed local address that belong to no session; pure |
 | `syn_proxy` | SYN cookies above a rate; pure |
+| `stray_segments` | invalid segments end no connection; pure |
+| `flush_guard` | neither does a firewall reload, with the nftables dataplane; pure |
 | `wanted` | which of these a configuration needs; pure |
 | `writer`, `component` | keep them in the kernel |
 
@@ -18,4 +20,6 @@ SHARED: Final = "keepalive_py_shared"
 TIMEOUTS: Final = "keepalive_py_timeouts"
 LOCAL: Final = "keepalive_py_local"
 SYN_PROXY: Final = "keepalive_py_syn_proxy"
-TABLES: Final = (SHARED, TIMEOUTS, LOCAL, SYN_PROXY)
+STRAY: Final = "keepalive_py_stray"
+FLUSH_GUARD: Final = "keepalive_py_flush_guard"
+TABLES: Final = (FLUSH_GUARD, STRAY, SHARED, TIMEOUTS, LOCAL, SYN_PROXY)

@@ -76,6 +76,8 @@ class SessionRules(Component):
         await cancel_and_wait([self._task] if self._task else [])
         if self._writer is not None and not keep_table:
             await asyncio.to_thread(run_in, self._namespace, self._writer.remove)
+        if self._writer is not None:
+            await asyncio.to_thread(self._writer.close)
 
     def status(self) -> Mapping[str, Any]:
         """Return the state of `syn_proxy`, {} without it."""

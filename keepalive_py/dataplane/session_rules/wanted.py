@@ -8,18 +8,22 @@ from typing import Final
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts, VirtualServer
 from keepalive_py.dataplane.session_rules import (
+    FLUSH_GUARD,
     LOCAL,
     SHARED,
+    STRAY,
     SYN_PROXY,
     TIMEOUTS,
+    flush_guard,
     shared_servers,
+    stray_segments,
     syn_proxy,
     timeouts,
     unknown_packets,
 )
 from keepalive_py.kernel.codecs.nft_frame import has_port
 from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.net import Address, Protocol
+from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -37,6 +41,10 @@ class Needs:
         self.proxied: list[ServiceKey] = []
         self.not_proxied: list[ServiceKey] = []  # in spite of `syn_proxy`
         self.routed: set[Address] = set()
+        self.local: set[Address] = set()
+        self.nat_servers: set[Endpoint] = set()
+        self.persistent: dict[ServiceKey, int] = {}
+        self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
         self._groups: set[str | None] = set()
         services = [
             (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
@@ -52,11 +60,18 @@ class Needs:
         is_fullnat = Forwarding.FNAT in methods and vs.local_address_group is not None
         if is_fullnat or not self._in_ipvs:
             self.translated += keys
+            self._mixed.update(keys if methods - OWN_PORT else ())
         elif methods and not methods & OWN_PORT:
             self.direct += keys
         if is_fullnat and vs.local_address_group not in self._groups:
             self._groups.add(vs.local_address_group)
-            self.routed.update(each for each, link in local_addresses(vs, self._config).items() if not link)
+            local = local_addresses(vs, self._config)
+            self.routed.update(each for each, link in local.items() if not link)
+            self.local.update(local)
+        if not self._in_ipvs and not is_fullnat and (vs.protocol is Protocol.TCP or vs.only_marks):
+            self.nat_servers.update(server.endpoint for server in vs.real_servers)
+        for key in keys if vs.persistence_timeout else ():
+            self.persistent.setdefault(key, vs.persistence_timeout)
         for key in keys if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark) else ():
             # The SYN that the kernel sends to the server has no firewall mark.
             (self.proxied if is_fullnat and key.endpoint else self.not_proxied).append(key)
@@ -81,6 +96,12 @@ class Needs:
         else:  # `lvs_timeouts` changes the settings of TCP
             policies = [timeouts.for_udp((settings.lvs_timeouts or LvsTimeouts()).udp or UDP_TIMEOUT)]
         tables = {TIMEOUTS: timeouts.table(self.translated, policies, self.direct)}
+        # conntrack sees one direction of DR and TUN, and finds good segments invalid.
+        tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
+        tracked = [key for key in tracked if key not in self._mixed]
+        tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers)
+        if not self._in_ipvs and not settings.nftables_unowned:
+            tables[FLUSH_GUARD] = flush_guard.table(self.translated, self.persistent)
         if self.shared:
             tables[SHARED] = shared_servers.table(self.shared, ipvs.tcp)
         replication = session_replication_of(self._config.extensions)

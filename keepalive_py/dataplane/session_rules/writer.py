@@ -12,11 +12,20 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.nftables import FLOW_TABLE
-from keepalive_py.dataplane.session_rules import LOCAL, SHARED, SYN_PROXY, TABLES, TIMEOUTS, syn_proxy
+from keepalive_py.dataplane.session_rules import (
+    FLUSH_GUARD,
+    LOCAL,
+    SHARED,
+    STRAY,
+    SYN_PROXY,
+    TABLES,
+    TIMEOUTS,
+    syn_proxy,
+)
 from keepalive_py.dataplane.session_rules.timeouts import TCP_SETTINGS
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.errors import KeepaliveError, KernelError
-from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.codecs.nft_objects import TABLE_PERSIST, Objects
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -28,6 +37,11 @@ PURPOSES: Final = {
     TIMEOUTS: (
         "idle UDP sessions end early, and a stateful firewall drops DR and TUN",
         "CONFIG_NF_CONNTRACK_TIMEOUT",
+    ),
+    STRAY: ("a segment beyond the window can end its connection", "CONFIG_NFT_CT"),
+    FLUSH_GUARD: (
+        "`nft flush ruleset` resets connections",
+        "owned tables (Linux 5.13), or set nftables_unowned",
     ),
     LOCAL: ("packets for a routed local address can loop", "CONFIG_NFT_REJECT"),
     SYN_PROXY: ("syn_proxy has no effect", "CONFIG_NFT_SYNPROXY and CONFIG_NF_CONNTRACK_MARK"),
@@ -48,6 +62,7 @@ class RuleWriter:
         self._refusals: dict[str, Problem] = {}
         self._generation = -1  # of the kernel's tables at the last comparison
         self._problems: list[Problem] = []
+        self._guard: NamedTable | None = None  # its socket owns the table
 
     def update(self, timeouts: LvsTimeouts) -> list[Problem]:
         """Write what differs, and return the problems. `timeouts` are those of the dataplane."""
@@ -70,6 +85,15 @@ class RuleWriter:
             for name in TABLES:
                 self._write(name)
 
+    def close(self) -> None:
+        """Remove the owned table."""
+        with self._lock:
+            self.source = None
+            if self._guard is not None:
+                with contextlib.closing(self._guard):
+                    self._guard.remove()
+                self._guard = None
+
     def _compute(
         self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts, *, has_proxied: bool
     ) -> None:
@@ -88,12 +112,17 @@ class RuleWriter:
 
     def _write(self, name: str) -> None:
         wanted = self._wanted.get(name)
-        with contextlib.closing(NamedTable(name)) as table:
+        if name == FLUSH_GUARD and wanted is not None and self._guard is None:
+            self._guard = NamedTable(name)
+        owner = self._guard if name == FLUSH_GUARD else None
+        with contextlib.nullcontext(owner) if owner else contextlib.closing(NamedTable(name)) as table:
             self._refusals.pop(name, None)
             if wanted is None:
                 table.remove()
                 return
             try:
+                if table is owner and table.owner_flags is None:
+                    _take(table)
                 table.reconcile_with(wanted)
             except (KeepaliveError, OSError) as error:
                 self._refusals[name] = _refusal(name, error)
@@ -128,6 +157,14 @@ class RuleWriter:
                 "counters": syn_proxy.parse_counters((thread_net() / "stat/synproxy").read_text()),
             }
         self.syn_proxy_status = status
+
+
+def _take(table: NamedTable) -> None:
+    """TABLE_PERSIST is preferred, because nft 1.0.6 garbles the JSON of a table that has just one flag."""
+    if not table.own(TABLE_PERSIST):
+        table.remove()
+        if not table.own():
+            raise KernelError("own a table", errno.EOPNOTSUPP)
 
 
 def _refusal(name: str, error: Exception) -> Problem:

@@ -2,7 +2,7 @@
 
     prerouting, output  -> balance   first packet: jump to the chain of the service, which picks a server
     postrouting, input  -> opened    first packet, translated: count it, and remember a persistent client
-                        -> count     every packet
+                        -> count     every packet: count it, and keep a persistent client remembered
 
 Each kind of service that is in use has its sets, and its rules in these three chains.
 """
@@ -26,6 +26,7 @@ from keepalive_py.plan.table import ServiceKey
 BALANCE_PRIORITY: Final = -90  # after the operator's destination NAT, like IPVS
 OPENED_PRIORITY: Final = 80  # before source NAT, which ends all chains of NAT
 LOOPBACK: Final = struct.pack("=I", 1)  # index of the interface
+IS_REQUEST: Final = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
 
 
 class Kind:
@@ -46,6 +47,8 @@ class Kind:
             self.in_packet = self.in_connection = (rule.MARK,)
         # Without a port of the service, clients may choose that of the server, and would fill the counters.
         self.counted = self.in_connection + (rule.SERVER[family], rule.SERVER_PORT)[:parts]
+        self.with_client = (*self.in_connection, rule.CLIENT[family], rule.SERVER[family], rule.SERVER_PORT)
+        self.clients = f"clients_{self.name}"
         self.key_length = rule.length_of(self.in_packet)
         self.services, self.chains, self.fallback, self.persistent, self.connections, self.packets = (
             f"{word}_{self.name}"
@@ -91,7 +94,8 @@ def target_fields(family: Family, *, with_port: bool) -> tuple[Field, ...]:
 
 
 @lru_cache(maxsize=4)
-def frame(used: frozenset[Kind]) -> Objects:
+def frame(used: frozenset[Kind], renews: bool = False) -> Objects:
+    """`renews`: each request prolongs the persistence of its client."""
     kinds = [kind for kind in KINDS.values() if kind in used]
     translated = rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
     from_outside = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
@@ -105,7 +109,7 @@ def frame(used: frozenset[Kind]) -> Objects:
         "count_postrouting": Chain((count,), Hook("filter", objects.POSTROUTING, OPENED_PRIORITY)),
         "count_input": Chain((from_outside + count,), Hook("filter", objects.INPUT, OPENED_PRIORITY)),
     }
-    for name, rules in (("balance", _balance), ("opened", _opened), ("count", _count)):
+    for name, rules in (("balance", _balance), ("opened", _opened), ("count", _renew if renews else _count)):
         chains[name] = Chain(
             tuple(
                 rule.only(kind.family, protocol) + rest
@@ -145,6 +149,11 @@ def _opened(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
     yield key + rule.dispatch(kind.persistent)
     count = rule.load(*kind.counted) + rule.count_in(kind.connections)
     yield key + rule.is_in(kind.services) + count + rule.ACCEPT
+
+
+def _renew(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
+    yield IS_REQUEST + rule.load(*kind.in_connection) + rule.dispatch(kind.persistent)
+    yield from _count(kind, protocol)
 
 
 def _count(kind: Kind, protocol: Protocol) -> Iterator[bytes]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 import sys
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, reduce
 from typing import Final, NamedTuple
 
@@ -42,7 +42,9 @@ SET_INTERVAL, SET_TIMEOUT, SET_DYNAMIC = 0x4, 0x10, 0x20
 TABLE_DORMANT: Final = 0x1
 TABLE_OWNER: Final = 0x2
 TABLE_PERSIST: Final = 0x4
-TABLE_FLAGS, SET_DESCRIPTION, SET_SIZE, ELEMENT_FLAGS = 2, 9, 1, 3  # attributes
+TABLE_FLAGS, SET_DESCRIPTION, SET_SIZE = 2, 9, 1  # attributes
+ELEMENT_KEY, ELEMENT_DATA, ELEMENT_FLAGS, ELEMENT_TIMEOUT, ELEMENT_EXPIRATION = range(1, 6)
+SET_NAME, SET_ELEMENTS, LIST_ITEM, DATA_VALUE = 2, 3, 1, 1
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
@@ -165,6 +167,21 @@ class TableCodec:
 
     def add_elements(self, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
         return self._elements(nft.NEW_ELEMENT, CREATE, name, elements)
+
+    def add_expiring(self, name: str, elements: Sequence[tuple[bytes, bytes, int]]) -> Iterator[bytes]:
+        """Encode elements of a map: key, value, and the milliseconds that they last."""
+        items = [
+            nest(
+                LIST_ITEM,
+                nest(ELEMENT_KEY, attribute(DATA_VALUE, key)),
+                nest(ELEMENT_DATA, attribute(DATA_VALUE, value)),
+                attribute(ELEMENT_TIMEOUT, left.to_bytes(8)),
+            )
+            for key, value, left in elements
+        ]
+        for start in range(0, len(items), MAX_ELEMENTS):
+            body = text(SET_NAME, name) + nest(SET_ELEMENTS, *items[start : start + MAX_ELEMENTS])
+            yield self._message(nft.NEW_ELEMENT, body)
 
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
         return self._elements(nft.DELETE_ELEMENT, NLM_F_ACK, name, dict.fromkeys(keys, MEMBER))
@@ -304,6 +321,12 @@ def _decode_content(raw: bytes) -> Content:
     data = dict(attributes(parts.get(2, b"")))
     value = text_of(dict(attributes(data[2])).get(2, b"")) if 2 in data else data.get(1, b"")
     return value, decode_comment(parts.get(6, b""))
+
+
+def decode_expirations(body: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yield the key of each element in a reply, and the milliseconds that it has left. Raises WireError."""
+    for key, rest in _split_elements(body):
+        yield key, int.from_bytes(dict(attributes(rest)).get(ELEMENT_EXPIRATION, b""))
 
 
 def decode_counters(body: bytes) -> Iterator[tuple[bytes, int, int]]:

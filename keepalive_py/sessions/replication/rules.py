@@ -22,7 +22,8 @@ from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.messages import Settings
 from keepalive_py.system import subprocesses
 
-TABLE: Final = "inet keepalive_py_replication"
+NAME: Final = "keepalive_py_replication"
+TABLE: Final = f"inet {NAME}"
 NFT_TIMEOUT: Final = 30.0  # s
 UNKNOWN_GROUP, ENDED_GROUP = 4784, 4785  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s

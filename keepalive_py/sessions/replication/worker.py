@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.messages import Settings, Status, Stop, join_records
 from keepalive_py.sessions.replication.replicator import Replicator
@@ -55,13 +56,24 @@ async def replicate(channel: Channel, settings: Settings) -> None:
             write_setting(str(BE_LIBERAL), "1")
             if is_ipvs_loaded():
                 write_setting(str(TRACKING), "1")
-            with contextlib.closing(ConnectionTable()) as table:
+            with (
+                contextlib.closing(ConnectionTable()) as table,
+                contextlib.closing(NamedTable(rules.NAME)) as kernel,
+            ):
                 replicator = Replicator(settings, table)
+                generation, written = -1, kernel.listing()
                 try:
                     await replicator.start()
                     while True:
                         channel.send(replicator.status())
                         await asyncio.sleep(STATUS_INTERVAL)
+                        before, generation = generation, kernel.generation()
+                        if generation != before and (kernel.listing() != written or not written.is_active):
+                            log.warning(
+                                "Session replication: another program has changed its rules; repairing"
+                            )
+                            await rules.apply(rules.ruleset(settings))
+                            written = kernel.listing()
                 finally:
                     await replicator.close()
         except (KeepaliveError, OSError, TimeoutError) as error:

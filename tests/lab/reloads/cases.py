@@ -697,6 +697,7 @@ shared(2, {
     "nftables": V("one", "two", context=instance("no_accept")),
     "vmac_addr_prefix": V("one", "two", context=EXTRA + instance("use_vmac; use_vmac_addr")),
     "enable_snmp_checker": V(**SNMP),
+    "nftables_unowned": V(context=service(), shows="^nft .*flush_guard"),
     "syn_proxy_mss": V(1300, 1400, **COOKIES),
     "log_unknown_vrids": V(drill="stranger #", shows="^logs strangers"),
     **fifo_cases("vrrp_notify_fifo", "shared 2"),

@@ -8,7 +8,15 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.model import LvsTimeouts
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataplane.session_rules import LOCAL, SHARED, SYN_PROXY, TIMEOUTS, syn_proxy
+from keepalive_py.dataplane.session_rules import (
+    FLUSH_GUARD,
+    LOCAL,
+    SHARED,
+    STRAY,
+    SYN_PROXY,
+    TIMEOUTS,
+    syn_proxy,
+)
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_sizes import Sizes, find_problems, settings_for
 from keepalive_py.kernel import modules
@@ -51,11 +59,11 @@ def test_a_server_is_shared_if_two_ends_of_services_lead_to_one_of_its_ports(blo
 
 def test_only_what_is_used_has_a_table():
     assert tables(service(method="DR"), service(4, 81, method="NAT"), service(4, 82, method="NAT")) == set()
-    assert tables(service(), pools="local_address_group pool4 {\n 10.200.0.1 lo\n}\n") == {TIMEOUTS}
+    assert tables(service(), pools="local_address_group pool4 {\n 10.200.0.1 lo\n}\n") == {TIMEOUTS, STRAY}
     both = (service(), service(4, 81, "syn_proxy"))
-    assert tables(*both) == {TIMEOUTS, LOCAL, SHARED, SYN_PROXY}
-    assert tables(*both, in_ipvs=False) == {LOCAL, SYN_PROXY}
-    assert tables(service(method="NAT", protocol="UDP"), in_ipvs=False) == {TIMEOUTS}
+    assert tables(*both) == {TIMEOUTS, LOCAL, SHARED, SYN_PROXY, STRAY}
+    assert tables(*both, in_ipvs=False) == {LOCAL, SYN_PROXY, STRAY, FLUSH_GUARD}
+    assert tables(service(method="NAT", protocol="UDP"), in_ipvs=False) == {TIMEOUTS, FLUSH_GUARD}
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from keepalive_py.config.schema.declarations import keyword
-from keepalive_py.config.schema.value_types import Integer
+from keepalive_py.config.schema.value_types import Flag, Integer
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["SessionSettings"]
@@ -21,6 +21,13 @@ class SessionSettings:
         default=0,
         since="ours",
         doc="Most sessions that the node will have: connection tracking is enlarged for them. 0: no change.",
+    )
+    nftables_unowned: bool = keyword(
+        "nftables_unowned",
+        Flag(),
+        default=False,
+        since="ours",
+        doc="Do without the owned table that carries the nftables dataplane through `nft flush ruleset`.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",

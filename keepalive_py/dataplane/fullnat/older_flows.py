@@ -1,0 +1,41 @@
+"""Flows of UDP that began before their FULLNAT service on IPVS. conntrack has them without a translation,
+and keeps them so while they have packets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+
+from keepalive_py.dataplane.nftables.flows import delete_stale
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.plan.table import ServiceKey
+
+
+class OlderFlows:
+    """Deletes them in the background: a million connections take seconds to read."""
+
+    def __init__(self, namespace: str | None) -> None:
+        self._namespace = namespace
+        self._due: set[ServiceKey] = set()
+        self._task: asyncio.Task[None] | None = None
+
+    def delete(self, services: Iterable[ServiceKey] = ()) -> None:
+        """Also repeats what has failed."""
+        self._due.update(services)
+        if self._due and (self._task is None or self._task.done()):
+            self._task = asyncio.get_running_loop().create_task(self._run(), name="older flows")
+
+    async def wait(self) -> None:
+        if self._task is not None:
+            await self._task
+
+    async def _run(self) -> None:
+        while self._due:
+            due, self._due = self._due, set()
+            try:
+                await asyncio.to_thread(run_in, self._namespace, partial(delete_stale, {}, (), due))
+            except (KeepaliveError, OSError):
+                self._due |= due
+                return

@@ -1,0 +1,51 @@
+"""The persistent clients that a flush has removed, from their copy in `session_rules.flush_guard`."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Iterator
+
+from keepalive_py.dataplane.nftables import services
+from keepalive_py.dataplane.nftables.services import PlacedService
+from keepalive_py.dataplane.session_rules import FLUSH_GUARD
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.nft_frame import Kind, kind_of
+from keepalive_py.kernel.codecs.nftables import LENGTH
+from keepalive_py.kernel.nft_table import NamedTable
+
+Client = tuple[bytes, bytes, int]  # its address, its server, and the milliseconds until they part
+
+
+class FormerClients:
+    """Reads the copy when it is first needed, and blocks meanwhile."""
+
+    def __init__(self, namespace: str | None) -> None:
+        self._namespace = namespace
+        self._copies: dict[Kind, dict[bytes, list[tuple[int, bytes]]]] = {}
+
+    def of(self, placed: PlacedService) -> Iterator[tuple[str, list[Client]]]:
+        """Yield each map of clients with its elements, the most recent first."""
+        service = placed.entry.service
+        kind, size = kind_of(service.key), LENGTH[service.key.family]
+        targets, mask = services.targets(placed), int.from_bytes(services.client_mask(service))
+        found: dict[bytes, Client] = {}
+        for left, rest in sorted(self._copy(kind).get(kind.encode(service.key), ()), reverse=True):
+            client = (int.from_bytes(rest[:size]) & mask).to_bytes(size)
+            for target in targets.intersection((rest[size:], rest[size : 2 * size])):
+                found.setdefault(client, (client, target, min(left, service.persistence_timeout * 1000)))
+        for with_port in services.port_modes(placed.entry):
+            own = [each for each in found.values() if (len(each[1]) > size) == with_port]
+            yield placed.clients_map(with_port=with_port), own
+
+    def _copy(self, kind: Kind) -> dict[bytes, list[tuple[int, bytes]]]:
+        if kind not in self._copies:
+            copy = self._copies[kind] = defaultdict(list)
+            with (
+                contextlib.suppress(KeepaliveError, OSError),  # the service matters more than its clients
+                contextlib.closing(NamedTable(FLUSH_GUARD, self._namespace)) as guard,
+            ):
+                for key, left in guard.expirations(kind.clients):
+                    if left:
+                        copy[key[: kind.key_length]].append((left, key[kind.key_length :]))
+        return self._copies[kind]

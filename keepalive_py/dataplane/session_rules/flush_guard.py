@@ -1,0 +1,47 @@
+"""What bridges the time from a `flush ruleset` until the nftables dataplane has its tables again. Pure.
+
+The daemon owns this table, so a flush spares it. The others cannot be owned: they outlive the daemon.
+
+- Its chains keep NAT and conntrack switched on, so open connections are translated as before.
+- It drops the first packets that no service has taken. The client repeats them, and gets no reset.
+- It has a copy of the persistent clients, from which `nftables.table` fills their maps again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import BALANCE_PRIORITY, IS_REQUEST, OPENED_PRIORITY
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Hook, Objects, Set
+from keepalive_py.plan.table import ServiceKey
+
+
+def table(services: Iterable[ServiceKey], persistent: Mapping[ServiceKey, int]) -> Objects:
+    """`persistent` has the `persistence_timeout` of services."""
+    built = Objects()
+    is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
+    waiting = tuple(
+        rule.only(kind.family, protocol) + is_new + rule.load(*kind.in_packet) + rule.is_in(name) + rule.DROP
+        for kind, name in add_service_sets(built, "services", services)
+        for protocol in kind.protocols
+    )
+    for name, hook in (("prerouting", objects.PREROUTING), ("output", objects.OUTPUT)):
+        built.chains[name] = Chain(waiting, Hook("nat", hook, BALANCE_PRIORITY + 1))
+    copying = []
+    for seconds in sorted(set(persistent.values())):
+        keys = (key for key, timeout in persistent.items() if timeout == seconds)
+        for kind, name in add_service_sets(built, f"persistent{seconds}", keys):
+            built.sets[kind.clients] = Set(kind.with_client, flags=SET_DYNAMIC | SET_TIMEOUT)
+            copy = rule.load(*kind.in_connection) + rule.is_in(name)
+            copy += rule.load(*kind.with_client) + rule.keep_in(kind.clients, seconds)
+            copying += [rule.only(kind.family, protocol) + copy for protocol in kind.protocols]
+    if copying:
+        built.chains["copy"] = Chain(tuple(copying))
+        is_balanced = IS_REQUEST + rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
+        built.chains["postrouting"] = Chain(
+            (is_balanced + rule.jump("copy"),), Hook("filter", objects.POSTROUTING, OPENED_PRIORITY)
+        )
+    return built

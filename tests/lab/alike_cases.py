@@ -1,0 +1,164 @@
+"""The same traffic for both dataplanes, beside an operator's rules. tests/traffic runs these cases with
+nftables, tests/kernel with IPVS. The outcome is equal, or the status names the difference."""
+
+import socket
+import struct
+import threading
+import time
+
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs.nft_objects import INPUT, PREROUTING, Hook
+from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.net import Family, Protocol
+from keepalive_py.wire.icmp import checksum
+from lab import firewall
+from lab.chain import CLIENT, PORT, SERVERS, VIP, VIP2, ask, service
+
+PERSISTENT = "persistence_timeout 300"
+TCP4 = rule.only(Family.INET, Protocol.TCP)
+
+
+def is_ipvs(chain):
+    return "ipvs" in chain.daemon.options
+
+
+def to_port(port):
+    return TCP4 + rule.load(rule.DESTINATION_PORT) + rule.compare(port.to_bytes(2))
+
+
+def send_stray(chain, host, asked):
+    """Send a segment of `host` that is far beyond the window. `asked` makes it receive one."""
+    with host.call(socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+        raw.settimeout(20)
+        asked()
+        while len(packet := raw.recv(999)) <= 20 + (packet[32] >> 4) * 4:  # until one has data
+            pass
+        peer, own, size = packet[12:16], packet[16:20], len(packet) - 20 - (packet[32] >> 4) * 4
+        peer_port, port, theirs, ours = struct.unpack_from("!HHII", packet, 20)
+        numbers = (ours + 30_000_000) % 2**32, (theirs + size) % 2**32
+        head = struct.pack("!HHIIHH", port, peer_port, *numbers, 0x5018, 500)
+        total = checksum(own + peer + b"\0\6\0\26" + head + bytes(4) + b"ab")
+        raw.bind((socket.inet_ntoa(own), 0))
+        raw.sendto(head + struct.pack("!HH", total, 0) + b"ab", (socket.inet_ntoa(peer), 0))
+
+
+def test_a_segment_beyond_the_window_ends_no_connection(chain):
+    ended = []
+    for port, method in ((80, "NAT"), (81, "FNAT")):
+        chain.run(service(4, port, method=method))
+        for host in (chain.client, chain.server):
+            connection = chain.connect(port=port)
+            send_stray(chain, host, lambda connection=connection: ask(connection))
+            time.sleep(0.2)
+            try:
+                assert ask(connection)
+            except ConnectionResetError:
+                ended.append((port, host.name))
+    assert ended == [], ended
+
+
+def test_firewall_reloads_cost_no_connection_and_move_no_client(chain):
+    method = "NAT" if is_ipvs(chain) else "FNAT"
+    clients = chain.add_clients(4, range(16, 23))
+    chain.run(service(4, 80, PERSISTENT, method=method))
+    everything = firewall.tables(chain.node)
+    connections = [chain.connect(source=(each, 0)) for each in clients]
+    servers = [ask(each)[0] for each in connections]
+    failures, stop = [], threading.Event()
+
+    def chat():  # the other clients are idle
+        try:
+            while not stop.wait(0.002):
+                assert ask(connections[0])[0] == servers[0]
+        except (OSError, AssertionError, IndexError) as error:
+            failures.append(error)
+
+    thread = threading.Thread(target=chat)
+    thread.start()
+    try:
+        for number in range(50):
+            firewall.flush_ruleset(chain.node)
+            if number % 20 == 0:
+                assert ask(chain.connect(source=(clients[2], 0)))[0] == servers[2]
+            equal(lambda: firewall.tables(chain.node), everything, within=20, what="the tables")
+    finally:
+        stop.set()
+        thread.join()
+    assert failures == []
+    assert [ask(chain.connect(source=(each, 0)))[0] for each in reversed(clients)] == servers[::-1]
+    assert [ask(each)[0] for each in connections] == servers
+
+
+def test_persistence_lasts_while_a_client_is_busy_but_not_through_a_drain(chain):
+    chain.run(service(4, 80, "persistence_timeout 3", method="NAT"))
+    first, end = chain.connect(), time.monotonic() + 4
+    while time.monotonic() < end:
+        server = ask(first)[0]
+        time.sleep(0.1)
+    assert ask(chain.connect())[0] == server
+    if not is_ipvs(chain):  # there `expire_quiescent_template` decides
+        weights = {name: int(name != server) for name in SERVERS}
+        chain.run(service(4, 80, "persistence_timeout 3", method="NAT", weights=weights))
+        assert ask(first)[0] == server
+        assert ask(chain.connect())[0] != server
+
+
+def test_a_flow_that_is_older_than_its_service_is_served(chain):
+    firewall.add_rules(chain.node, Hook("filter", INPUT, 0), rule.has_bits(rule.STATE, rule.STATE_NEW))
+    early = chain.connect(port=53, protocol="UDP")
+    early.send(b"?")
+    early.settimeout(0.2)
+    chain.run(service(4, 53, protocol="UDP"))
+
+    def is_answered():
+        try:
+            return ask(early)
+        except OSError:
+            return None
+
+    eventually(is_answered, within=20, what="an answer")
+
+
+def test_rules_that_only_ipvs_meets_are_named(chain):
+    client, vip = (socket.inet_aton(each[4]) for each in (CLIENT, VIP))
+    barring = to_port(80) + rule.load(rule.SOURCE[Family.INET]) + rule.compare(client) + rule.DROP
+    translating = to_port(162) + firewall.translate_to(vip, 81)
+    firewall.add_rules(chain.node, Hook("filter", INPUT, 0), barring, table="filter")
+    firewall.add_rules(chain.node, Hook("nat", PREROUTING, -100), translating, table="ports")
+    firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0), to_port(90) + firewall.set_mark(7))
+    others = service(4, 81), service(head="fwmark 7", method="NAT")
+    chain.run(service(method="NAT"), *others)
+    kinds = {"filter_bypassed", "translated_to_service", "mark_too_late"}
+    if is_ipvs(chain):
+        assert ask(chain.connect(port=90))
+        assert ask(chain.connect(port=162))
+        barred = chain.open(chain.client, 4)
+        barred.settimeout(0.5)
+        assert barred.connect_ex((VIP[4], 80)) != 0
+        return
+    equal(lambda: kinds & chain.problems().keys(), kinds, within=60, what="the problems")
+    assert (
+        f"critical clients that the firewall bars are served TCP {VIP[4]}:80 "
+        in chain.problems()["filter_bypassed"]
+    )
+    firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0))
+    firewall.add_rules(
+        chain.node, Hook("filter", PREROUTING, -150), to_port(90) + firewall.set_mark(7), table="early"
+    )
+    lists = f"deny_address_group bad {{\n{CLIENT[4]}\n}}\n"
+    chain.run(lists, service(4, 80, "daddr_group_name bad", method="NAT"), *others)
+    equal(lambda: kinds & chain.problems().keys(), {"translated_to_service"}, within=60, what="the problems")
+    assert ask(chain.connect(port=90))
+
+
+def test_settings_that_only_ipvs_follows_are_named(chain):
+    group = "global_defs {\nnftables_ipvs\n}\n"
+    group += f"virtual_server_group g {{\n{VIP[4]} {PORT}\n{VIP2[4]} {PORT}\n}}\n"
+    chain.run(group, service(4, 0, PERSISTENT, head="group g", method="NAT"), service(4, 21, method="NAT"))
+    named = chain.problems().get("setting_substituted", "")
+    if is_ipvs(chain):
+        assert named == ""
+        assert ask(chain.connect(VIP[4], PORT))[0] == ask(chain.connect(VIP2[4], PORT))[0]
+    else:
+        assert "FTP" in named
+        assert "each address and port of a group" in named

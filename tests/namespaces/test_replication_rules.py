@@ -1,0 +1,30 @@
+"""The rules of session replication return when another program removes them."""
+
+import contextlib
+import os
+
+import pytest
+from lab import firewall
+from lab.chain import Chain, service
+
+from keepalive_py.lab.cluster import create_certificate
+from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.sessions.replication import rules
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
+
+
+def test_they_return_after_a_flush(tmp_path):
+    certificate, key = create_certificate(tmp_path)
+    lines = f"member 10.2.0.2\nmember 10.2.0.9\nstart_timeout 0.1\ncertificate {certificate}\nkey {key}\n"
+    with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
+
+        def listed():
+            is_there = rules.NAME in firewall.tables(chain.node)
+            return is_there and chain.node.output(["nft", f"list table {rules.TABLE}"])
+
+        chain.run(f"session_replication {{\n{lines}}}\n", service())
+        written = eventually(listed, within=60, what=chain.daemon.tail)
+        for command in ("flush ruleset", f"flush chain {rules.TABLE} prerouting"):
+            chain.node.output(["nft", command])
+            equal(listed, written, within=30, what=chain.daemon.tail)
