@@ -26,6 +26,7 @@ from sites import CPUCLOCK_SCHED, VICTIMS, Site, wait_until, workshop
 from keepalive_py.cli.client import Client
 
 INTERVAL, TIMEOUT = 5.0, 3.0  # seconds
+RETRY_DELAY = {"tcp": 1.0, "http": 3.0}
 
 
 def report(name: str, value: float, unit: str, limit: float) -> bool:
@@ -43,9 +44,9 @@ def silence(site: Site, victims: int) -> float:
 
 def deaths(site: Site, given: argparse.Namespace) -> list[bool]:
     count = given.servers or 10_000
-    site.start("tcp", count, INTERVAL, victim_of=2, dataplane=given.dataplane)
+    site.start(given.kind, count, INTERVAL, victim_of=2, dataplane=given.dataplane)
     wait_until(lambda: site.checks() > 2 * count, "second round")
-    allowed = INTERVAL + TIMEOUT + 1 + TIMEOUT  # a retry follows after 1 s
+    allowed = INTERVAL + TIMEOUT + RETRY_DELAY[given.kind] + TIMEOUT
     return [
         report("the last removal", silence(site, count // 2), "s", allowed + 2),
         report("healthy servers that were removed", site.removed("10.64."), "", 0),
@@ -64,7 +65,7 @@ def brake(pid: int, share: float, done: threading.Event) -> None:
 
 def starved(site: Site, given: argparse.Namespace) -> list[bool]:
     count = given.servers or 5000
-    site.start("http", count, INTERVAL, victim_of=20, dataplane=given.dataplane)
+    site.start(given.kind, count, INTERVAL, victim_of=20, dataplane=given.dataplane)
     wait_until(lambda: site.checks() > 2 * count, "second round")
     cpu = site.cpu()
     time.sleep(INTERVAL)
@@ -110,11 +111,11 @@ def scrape(site: Site, path: str) -> tuple[float, float]:
 
 def large(site: Site, given: argparse.Namespace) -> list[bool]:
     count, began = given.servers or 100_000, time.monotonic()
-    site.start("tcp", count, INTERVAL, dataplane=given.dataplane)
+    site.start(given.kind, count, INTERVAL, dataplane=given.dataplane)
     wait_until(lambda: site.checks() >= count, "first round")
     results = [report("the end of the first round", time.monotonic() - began, "s", 20)]
     site.stop()
-    site.start("tcp", count, 864_000, dataplane=given.dataplane)  # so that the checks do not count
+    site.start(given.kind, count, 864_000, dataplane=given.dataplane)  # so that the checks do not count
     wait_until(lambda: "Startup complete" in site.log.read_text(), "start")
     time.sleep(3)
     results.append(
@@ -132,6 +133,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Measure keepalive-py under heavy load.")
     parser.add_argument("case", choices=cases)
     parser.add_argument("--dataplane", default="memory")
+    parser.add_argument("--kind", choices=RETRY_DELAY, default="tcp", help="of the checks")
     parser.add_argument("--servers", type=int)
     given = parser.parse_args()
     with workshop() as tools, ExitStack() as stack:
