@@ -189,8 +189,9 @@ class ControlBackend:
         return self._context
 
     async def _read_counters(self, *, servers: bool = True) -> AllCounters:
+        read = self._balancer.writer.dataplane.counters  # that of another program may lack the argument
         with contextlib.suppress(KeepaliveError, OSError):
-            return await self._balancer.writer.dataplane.counters(servers=servers)
+            return await (read() if servers else read(servers=False))
         return NO_COUNTERS
 
     def run_checks(self, service: str, server: str) -> int:

@@ -150,7 +150,7 @@ def _is_temporary(path: Path) -> bool:
         status = (base / name).stat()
     except (ValueError, IndexError, OSError):
         return False
-    is_private = status.st_uid == os.geteuid() and not status.st_mode & 0o077
+    is_private = status.st_uid == os.geteuid() and not status.st_mode & 0o022
     return is_private and bool(TEMPORARY_NAME.fullmatch(name))
 
 

@@ -111,7 +111,7 @@ class Wire:
             if other is not self.node and other.speaker and world.random.random() >= world.loss:
                 advert = net, writer.settings.virtual_router_id, priority, writer.source
                 other.loop.call_later(0.0005, other.receive, *advert)
-        return True
+        return []
 
     def keep(self, *arguments, **options):
         """There is nothing to close, to pace or to read."""

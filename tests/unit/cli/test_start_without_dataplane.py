@@ -9,13 +9,13 @@ CONFIG = "virtual_server 192.0.2.1 80 {\n protocol TCP\n real_server 192.0.2.2 8
 START = """
 import errno, sys
 from keepalive_py.cli.daemon import main
-from keepalive_py.daemon import assembly
+from keepalive_py.daemon import host
 from keepalive_py.errors import FeatureMissing, KernelError
 
 async def choose(*arguments, **options):
     raise {error}
 
-assembly.choose = choose
+host.choose = choose
 sys.exit(main(sys.argv[1:]))
 """
 
