@@ -145,10 +145,10 @@ def trying(chain):
     thread.start()
     try:
         yield connected
+        eventually(lambda: len(attempts) > 20, within=30, what="enough attempts")
     finally:
         stop.set()
         thread.join()
-    assert len(attempts) > 20, attempts
 
 
 def test_a_barred_client_never_gets_a_connection(chain):
