@@ -21,7 +21,7 @@ from keepalive_py.lab.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/reference-system.md").read_text()
-CHECKS = dict(re.findall(r"(?m)^\| (\w+) \| `(.+?)` \|", GUIDE))
+CHECKS = dict(re.findall(r"(?m)^\| ([\w ]+) \| `(.+?)` \|", GUIDE))
 CLIENT = "198.51.100.7"
 LONG = 60.0  # s
 REQUESTS = 20
@@ -138,7 +138,9 @@ def test_the_guide_builds_a_cluster_that_survives_a_drain_and_lost_uplinks(machi
         machines[name].path("/var/log/nginx/access.log").read_text() for name in ("server1", "server2")
     )
     assert [line.split()[0] for line in log.splitlines()] == [CLIENT] * REQUESTS
-    assert node1.shell(CHECKS["node1"]).startswith("OK: no problem")
+    doctor = CHECKS["the node that has served it"]
+    verdicts = [machines[name].shell(f"{doctor} || [ $? = 3 ]") for name in ("node1", "node2")]
+    assert any(verdict.startswith("OK: no problem") for verdict in verdicts), verdicts
 
     switch1.shell("ip link set eth1 down")
     wait_next_hops(switch1, "10.1.2.2")

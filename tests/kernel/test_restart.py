@@ -82,7 +82,7 @@ def test_a_restart_under_load_loses_nothing_and_writes_nothing(
     daemon = Traced(topology.node, tmp_path, options=(*options, "--state-directory", str(state)))
     daemon.config.write_text(virtual_server(VIP[4], [topology.address(number) for number in (1, 2, 3)]))
     topology.servers[4][1].be("refuse")
-    daemon.start()
+    daemon.start_and_wait()
     until_served_by(topology, 1, 3)
     until_remembered(tmp_path)
     assert daemon.writes() != [], "the trace shows nothing: the test proves nothing"
