@@ -28,7 +28,7 @@ class OlderFlows:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="older flows")
 
     async def wait(self) -> None:
-        if self._task is not None:
+        if self._task is not None and not self._task.done():
             await self._task
 
     async def _run(self) -> None:
