@@ -28,7 +28,7 @@ LEFT_OUT: Final = {"testing", "lab", "pytest_plugin", "__main__"}
 # The program imports much of itself late, so a machine gets all of it, with what the guests use.
 PROGRAM_MODULES: Final = (
     *("argparse", "asyncio", "concurrent.futures.thread", "contextlib", "dataclasses", "encodings.idna"),
-    *("datetime", "hmac"),
+    *("datetime", "hmac", "pyroute2", "regex"),
     *("http.client", "importlib.util", "shutil", "structlog", "tempfile", "traceback"),
     *(
         ".".join(("keepalive_py", *file.relative_to(PACKAGE).with_suffix("").parts)).removesuffix(".__init__")
@@ -136,6 +136,7 @@ def archive(program: Path, imports: Iterable[str], files: Mapping[str, Path], to
     found = [tool for tool in map(shutil.which, tools) if tool is not None]
     binaries = [python, *found, *(each for each in modules if each.endswith(".so"))]
     encodings = Path(os.__file__).parent / "encodings"
+    made.file(PACKAGE / "kernel/bpf/programs.json")
     for file in (str(program), *modules, python, *libraries(binaries), *map(str, encodings.glob("*.py"))):
         made.file(file)
     for tool in found:
