@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -14,7 +14,7 @@ from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules import TABLES
-from keepalive_py.dataplane.session_rules.writer import RuleWriter
+from keepalive_py.dataplane.session_rules.writer import RuleWriter, remove_orphaned_guard
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import has_table
@@ -23,9 +23,6 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.switch_interval import short_switch_interval
 from keepalive_py.system.tasks import cancel_and_wait
-
-if TYPE_CHECKING:
-    from keepalive_py.dataplane.session_rules.writer import RuleWriter
 
 CHECK_INTERVAL: Final = 5.0  # s between two comparisons with the kernel
 
@@ -56,7 +53,11 @@ class SessionRules(Component):
     async def configure(self, config: Config) -> None:
         self._namespace = config.global_defs.net_namespace_ipvs
         if self._writer is None:
-            if not self._is_active or not self._is_needed(config):
+            if not self._is_active:
+                return
+            if not self._is_needed(config):
+                if self._dataplane.name != IPVS:
+                    await asyncio.to_thread(run_in, self._namespace, remove_orphaned_guard)
                 return
             self._writer = RuleWriter(in_ipvs=self._dataplane.name == IPVS)
             self._task = asyncio.get_running_loop().create_task(self._keep(), name=self.name)

@@ -159,6 +159,13 @@ class RuleWriter:
         self.syn_proxy_status = status
 
 
+def remove_orphaned_guard() -> None:
+    """That of a killed daemon would drop the packets to its former services. The kernel protects that of a
+    daemon that runs."""
+    with contextlib.suppress(KeepaliveError, OSError), contextlib.closing(NamedTable(FLUSH_GUARD)) as table:
+        table.remove()
+
+
 def _take(table: NamedTable) -> None:
     """TABLE_PERSIST is preferred, because nft 1.0.6 garbles the JSON of a table that has just one flag."""
     if not table.own(TABLE_PERSIST):
