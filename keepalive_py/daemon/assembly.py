@@ -27,7 +27,6 @@ from keepalive_py.config.extensions import EXTRA_BLOCKS
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.control.http.unix_socket import SERVER_MODULE
 from keepalive_py.control.service import ControlService
-from keepalive_py.daemon.balancer.bound_addresses import BoundAddresses
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.balancer.new_checks import run_new_checks
@@ -45,7 +44,6 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
-from keepalive_py.daemon.table_claim import TableClaim
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
@@ -55,9 +53,11 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
+from keepalive_py.dataplane.table_claim import TableClaim
 from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
+from keepalive_py.node.bound_addresses import BoundAddresses
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
 from keepalive_py.system.entropy import Deferred

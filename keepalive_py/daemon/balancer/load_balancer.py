@@ -30,7 +30,6 @@ from keepalive_py.daemon.balancer.reload_changes import (
     removed_servers,
 )
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
-from keepalive_py.daemon.balancer.table_task import TableTask
 from keepalive_py.daemon.balancer.takeover import recall_from
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.overrides.store import OverrideStore
@@ -38,6 +37,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
+from keepalive_py.dataplane.table_task import TableTask
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health import lifecycle, suspension
 from keepalive_py.health.checker_state import CheckerState
