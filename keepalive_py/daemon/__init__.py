@@ -3,7 +3,7 @@
 | module | contents |
 |---|---|
 | `runtime` | start, signals, stop |
-| `components` | the features of the daemon, as an ordered list |
+| `assembly` | all parts of the daemon, in the order of their start |
 | `balancer/` | check results become health, events and changes of the IPVS table |
 | `overrides/` | drains, weights and other changes by operators |
 | `reload/` | the running configuration: load, check, apply and save |

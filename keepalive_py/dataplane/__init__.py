@@ -11,7 +11,8 @@
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
-| `writer`, `drift` | the task that changes the table, and changes by other programs |
+| `writer`, `table_task`, `drift` | what changes the table, its task, and changes by other programs |
+| `claims`, `table_claim`, `table_managers` | which daemon has which part of the table |
 | `service_ownership`, `kernel_settings` | which services are ours; timeouts and sync daemons |
 
 The contract tests (tests/contract) run on every dataplane. A dataplane does not remember what it sent: every

@@ -4,7 +4,7 @@ calls the API like every other client."""
 from __future__ import annotations
 
 from functools import cache
-from importlib import resources
+from pathlib import Path
 from typing import Final
 
 from keepalive_py.control.http.caller import Role
@@ -34,7 +34,7 @@ INDEX: Final = "index.html"
 @cache
 def files() -> dict[str, bytes]:
     """Return the files of the page by name."""
-    folder = resources.files("keepalive_py.control") / "page"
+    folder = Path(__file__).parent.with_name("page")
     return {file.name: file.read_bytes() for file in folder.iterdir() if media_type(file.name)}
 
 
