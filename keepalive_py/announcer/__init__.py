@@ -4,7 +4,8 @@
 |---|---|
 | `component` | the component of the daemon, and the task that runs one `bgp_announcer` block |
 | `vip_states` | decides which addresses are announced, from `vips`, `service_status`, `policy` and `drains` |
-| `vip_addresses` | puts the addresses on interfaces |
+| `announcement` | all that is announced: these addresses, and the routes for the local addresses |
+| `vip_addresses` | puts that on interfaces |
 | `uplink_monitor` | reads links and neighbours (`neighbour_listener`); `uplink` derives the status |
 | `routing_monitor` | reads sessions and exports of the routing daemon; `export_monitor` finds mismatches |
 | `routing/` | a client for each routing daemon, and a feed if it does not read interfaces |
@@ -12,8 +13,9 @@
 | `render` | prints the configuration of a routing daemon from `templates/` |
 
 An address is on one of three interfaces: announced, announced with GRACEFUL_SHUTDOWN, or not announced. The
-routing daemon is configured once (`render`) to export by interface; after that it is only read. So addresses
-can move while it restarts, and they stay where they are while keepalive-py does.
+local routes lead to a fourth, and are announced while it is up. The routing daemon is configured (`render`)
+to export by interface; after that it is only read. So addresses can move while it restarts, and they stay
+where they are while keepalive-py does.
 
 Only addresses that keepalive-py added are removed.
 

@@ -1,8 +1,9 @@
 """Announce virtual addresses by BGP while their services work.
 
 A stop or reload withdraws addresses in this order: drained, withdrawn, confirmed by the routing daemon; then
-IPVS loses their services, and then the addresses are removed. Errors of the kernel, of files and of the
-routing daemon are logged and retried; they withdraw nothing.
+IPVS loses their services, and then the addresses are removed. A stop withdraws the local routes with the last
+address. Errors of the kernel, of files and of the routing daemon are logged and retried; they withdraw
+nothing.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.announcer.drains import ConnectionMonitor
-from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
+from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
 from keepalive_py.announcer.status_file import STATUS_FILE
@@ -36,7 +37,7 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
-from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log, stored_files
 from keepalive_py.system.tasks import cancel_and_wait
 
@@ -143,8 +144,8 @@ class Announcer(Component):
             yield from self.task.problems()
 
     async def release(self, *, keep_table: bool) -> None:
-        if self.task is not None and not self.task.keeps_announcing(keep_table):
-            await self.task.withdraw_except(())
+        if self.task is not None:
+            await self.task.release(keep_table=keep_table)
 
     async def close(self, *, keep_table: bool) -> None:
         if self.task is not None:
@@ -181,7 +182,7 @@ class AnnouncerTask:
         self.vips = VipStates(source, node, self.connections, reporter)
         self.uplinks = UplinkMonitor(kernel, reporter, on_failure=self.wake)
         self.routing = RoutingMonitor(
-            block, reporter, source.clock, self.vips.exported, self.wake, open_client
+            block, reporter, source.clock, lambda: self.vips.announcement, self.wake, open_client
         )
         client = self.routing.client
         gap = client is not None and client.delete_before_add
@@ -190,14 +191,13 @@ class AnnouncerTask:
         self._kernel = kernel
         self._listener = listener
         self._written_status: dict[str, Any] = {}
-        self._present: dict[Address, VipState] = {}
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
         with self.reporter.report_errors("prepare the interfaces"):
-            self._present = await self.addresses.load()
+            self.vips.announcement = await self.addresses.load()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._listener, self._on_kernel_change)
         self._tasks = [
@@ -229,8 +229,7 @@ class AnnouncerTask:
         self.block = block
         self.uplinks.configure(block)
         self.routing.configure(block)
-        self.vips.configure(config, block, self._present)
-        self._present = {}
+        self.vips.configure(config, block)
         self.addresses.needs_update = True
         self.wake()
 
@@ -242,9 +241,7 @@ class AnnouncerTask:
             if uplink["state"] != "up":
                 what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
                 yield Problem("uplink_not_up", what, f"uplink {name}", uplink["detail"], remedy)
-        what, remedy = "the routing daemon exports an address wrongly", "check its state and export filter"
-        mismatches = self.routing.status()["export_mismatches"]
-        yield from merged(Problem("export_mismatch", what, text, remedy=remedy) for text in mismatches)
+        yield from self.routing.problems()
         if self.addresses.error:
             what = "the virtual addresses are not on the interfaces of their states"
             remedy = "mend the cause; the update is repeated"
@@ -254,6 +251,17 @@ class AnnouncerTask:
         self._listener.drain()
         self.addresses.needs_update = self.uplinks.links_changed = True
         self.wake()
+
+    async def release(self, *, keep_table: bool) -> None:
+        """Withdraw what is not to outlast the daemon."""
+        if not self.keeps_announcing(keep_table):
+            await self.withdraw_except(())
+        before = self.vips.announcement
+        self.vips.stop(keep_table=keep_table)
+        if before.takes_answers and not self.vips.announcement.takes_answers:
+            await self.addresses.update(self.vips.announcement)
+            with log.guard("the routing monitor"):
+                await self.routing.wait_withdrawn(map(route_of, before.local.all), "local routes")
 
     async def withdraw_except(self, kept: Collection[Address]) -> None:
         """Drain and withdraw all other addresses, and wait until the routing daemon confirms it."""
@@ -293,7 +301,7 @@ class AnnouncerTask:
             await self.uplinks.update(self.routing.sessions)
         has_changed = self.vips.evaluate(self.uplinks.availability())
         if has_changed or self.addresses.needs_update:
-            await self.addresses.update(self.vips.states())
+            await self.addresses.update(self.vips.announcement)
         if has_changed:
             self._changed.set()
             self._node.on_change()
@@ -305,6 +313,7 @@ class AnnouncerTask:
         self.status = {
             "running": running,
             "vips": self.vips.status(self.routing.exports),
+            "local_routes": self.vips.local_status(self.routing.exports),
             "uplinks": self.uplinks.status(),
             "drains": {name: asdict(drain) for name, drain in self.drains.active(time.time()).items()},
             **self.routing.status(),

@@ -5,9 +5,8 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 
-from keepalive_py.announcer.routing.client import Exports, Session
+from keepalive_py.announcer.routing.client import Exports, Route, Session
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.net import Address
 
 
 class MismatchKind(enum.Enum):
@@ -17,7 +16,7 @@ class MismatchKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ExportMismatch:
-    address: Address
+    address: Route
     session: str
     kind: MismatchKind
 
@@ -28,9 +27,9 @@ class ExportMismatch:
 
 
 def export_mismatches(
-    announced: Mapping[Address, bool], sessions: Iterable[Session], exports: Exports
+    announced: Mapping[Route, bool], sessions: Iterable[Session], exports: Exports
 ) -> frozenset[ExportMismatch]:
-    """Return the addresses whose export differs from `announced`, for each established session that carries
+    """Return the routes whose export differs from `announced`, for each established session that carries
     their address family."""
     mismatches = set()
     for session in sessions:

@@ -16,12 +16,13 @@ from __future__ import annotations
 
 import enum
 import math
+from typing import Final
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.health.guards.damping import REUSE, SUPPRESS, charged, decayed
 
-__all__ = ["VipObservation", "Timing", "VipPolicy", "VipState"]
+__all__ = ["VISIBLE", "VipObservation", "Timing", "VipPolicy", "VipState"]
 
 
 class VipState(enum.Enum):
@@ -29,6 +30,9 @@ class VipState(enum.Enum):
     ANNOUNCED = "announced"
     DRAINING = "draining"
     WITHDRAWN = "withdrawn"
+
+
+VISIBLE: Final = (VipState.ANNOUNCED, VipState.DRAINING)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ import re
 import shutil
 import sys
 from collections.abc import Sequence
-from ipaddress import collapse_addresses, ip_address, ip_network
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,17 +19,17 @@ import jinja2
 
 from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.aliases.python import add_members
+from keepalive_py.announcer.announcement import local_routes_of
 from keepalive_py.announcer.bird_names import protocol_names
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network, attributes_of
 from keepalive_py.config.blocks.bgp_attributes import RouteAttributes, format_community
-from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE, session_replication_of
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import ConfigError
 from keepalive_py.net import Address
-from keepalive_py.plan.desired import local_addresses
 
 TEMPLATES: Final = Path(__file__).parent / "templates"
 HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
@@ -98,6 +98,7 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
     if not families:
         raise ConfigError("bgp_announcer has no prefix")
     interfaces = sorted({uplink.interface for uplink in block.uplinks})
+    local = local_routes_of(config, {})
     common = {
         "block": block,
         "families": families,
@@ -105,8 +106,8 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         "bfd_ms": round(block.bfd_interval * 1000),
         "bfd_interfaces": ", ".join(f'"{name}"' for name in interfaces or ["*"]),
         "local_interface": LOCAL_INTERFACE,
-        "local_ranges": local_ranges(config),
-        "feed_options": feed_options(block, families),
+        "local_ranges": by_family(local.ranges),
+        "feed_options": feed_options(block, families, local.all),
         "ctl": ctl_path(),
     }
     if switch is None:
@@ -115,7 +116,7 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
             **common,
             "peers": block.peers,
             "router_id": router_id(addresses),
-            "local_routes": local_routes(config),
+            "local_routes": {version: routes for version, routes in by_family(local.all).items() if routes},
             "attribute_groups": {version: attribute_groups(block, version) for version in families},
         }
     peer = peer_of(block, switch.peer)
@@ -146,29 +147,14 @@ def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Addre
     return [*((addresses, attributes) for attributes, addresses in groups.items()), ([], common)]
 
 
-def local_ranges(config: Config) -> dict[int, list[Network]]:
-    """Return the ranges of local addresses that session replication covers, by address family."""
-    block = session_replication_of(config.extensions)
-    ranges = () if block is None else block.local_ranges
-    return {version: [each for each in ranges if each.version == version] for version in (4, 6)}
+def by_family(networks: Sequence[Network]) -> dict[int, list[Network]]:
+    return {version: [each for each in networks if each.version == version] for version in (4, 6)}
 
 
-def local_routes(config: Config) -> dict[int, list[Network]]:
-    """Return what a node announces for the answers of real servers, by address family: its own local
-    addresses, and the ranges of all nodes, which are used for the addresses of a dead one."""
-    ranges = local_ranges(config)
-    own = {address for vs in config.virtual_servers for address in local_addresses(vs, config)}
-    routes: dict[int, list[Network]] = {}
-    for version in (4, 6):
-        hosts: list[Any] = [ip_network(address) for address in own if address.version == version]
-        if ranges[version]:
-            routes[version] = [*collapse_addresses(hosts), *ranges[version]]
-    return routes
-
-
-def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]]) -> str:
+def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]], local: Sequence[Network]) -> str:
     """Return the options for `keepalive-ctl announcer feed`, without defaults."""
     words = [f"--prefix {prefix}" for prefixes in families.values() for prefix in prefixes]
+    words += [f"--local-route {route}" for route in local]
     words += [] if block.interface == "kavip" else [f"--interface {block.interface}"]
     words += [] if block.drain_interface == "kadrain" else [f"--drain-interface {block.drain_interface}"]
     words += [f"--prepend {block.local_as}"] * block.prepend

@@ -1,17 +1,24 @@
-"""Check that the routing daemon exports the addresses that are announced."""
+"""Check that the routing daemon exports what is announced."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+from keepalive_py.announcer.announcement import Announcement
 from keepalive_py.announcer.export_monitor import ExportMonitor, export_mismatches
 from keepalive_py.announcer.reporter import Reporter
-from keepalive_py.announcer.routing.client import Exports, RoutingDaemonClient, RoutingDaemonError, Session
+from keepalive_py.announcer.routing.client import (
+    Exports,
+    Route,
+    RoutingDaemonClient,
+    RoutingDaemonError,
+    Session,
+)
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, RoutingDaemon
-from keepalive_py.net import Address
+from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 
@@ -24,7 +31,7 @@ OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 class RoutingMonitor:
     """The BGP sessions of the routing daemon, and the routes that it exports over them.
 
-    `announced` returns for every address whether it should be exported. `on_session_change` is called when
+    `announced` returns what should be exported. `on_session_change` is called when
     the state of a session changed. Without `routing_daemon` in the block, nothing is known and checked."""
 
     def __init__(
@@ -32,7 +39,7 @@ class RoutingMonitor:
         block: BgpAnnouncer,
         reporter: Reporter,
         clock: Callable[[], float],
-        announced: Callable[[], Mapping[Address, bool]],
+        announced: Callable[[], Announcement],
         on_session_change: Callable[[], None],
         open_client: OpenClient,
     ) -> None:
@@ -49,6 +56,7 @@ class RoutingMonitor:
         self._monitor = ExportMonitor(block.confirm_time)
         self._problems = LogOnce()
         self._poll_now = asyncio.Event()
+        self._is_readable = False
 
     def configure(self, block: BgpAnnouncer) -> None:
         self._block = block
@@ -64,8 +72,10 @@ class RoutingMonitor:
             self._poll_now.clear()
             try:
                 self._update(*await self._read(self.client))
+                self._is_readable = True
                 self._problems.forget_all()
             except RoutingDaemonError as error:
+                self._is_readable = False
                 self._forget_sessions()
                 text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
                 if len(self._problems) < MAX_LOGGED_PROBLEMS and self._problems.is_new(text):
@@ -77,15 +87,15 @@ class RoutingMonitor:
                 await asyncio.wait_for(self._poll_now.wait(), interval)
                 await asyncio.sleep(FAST_POLL_INTERVAL)
 
-    async def wait_withdrawn(self, addresses: Iterable[Address]) -> None:
-        """Wait until none of the addresses is exported, at most `confirm_time`."""
-        withdrawn = dict.fromkeys(addresses, False)
+    async def wait_withdrawn(self, routes: Iterable[Route], name: str = "VIPs") -> None:
+        """Wait until none of the routes is exported, at most `confirm_time`."""
+        withdrawn = dict.fromkeys(routes, False)
         deadline = self._clock() + self._block.confirm_time
         problem = ""
         while self.client is not None and self._clock() < deadline:
             try:
                 if not export_mismatches(withdrawn, *await self._read(self.client)):
-                    text = f"{self.name} exports none of {len(withdrawn)} VIPs"
+                    text = f"{self.name} exports none of {len(withdrawn)} {name}"
                     self._reporter.log_event("withdrawal_confirmed", text)
                     return
                 problem = f"still exported after {self._block.confirm_time:g} s"
@@ -93,7 +103,7 @@ class RoutingMonitor:
                 problem = str(error)
             await asyncio.sleep(FAST_POLL_INTERVAL)
         if problem:
-            log.warning(f"Withdrawal of {len(withdrawn)} VIPs is not confirmed: {problem}; continuing")
+            log.warning(f"Withdrawal of {len(withdrawn)} {name} is not confirmed: {problem}; continuing")
 
     async def _read(self, client: RoutingDaemonClient) -> tuple[list[Session], Exports]:
         sessions = await client.sessions()
@@ -114,14 +124,31 @@ class RoutingMonitor:
             self._on_session_change()
 
     def _report_mismatches(self) -> None:
-        mismatches = export_mismatches(self._announced(), self.sessions.values(), self.exports)
+        wanted = self._announced().exports(frozenset().union(*self.exports.values()))
+        mismatches = export_mismatches(wanted, self.sessions.values(), self.exports)
         new, ended = self._monitor.compare(mismatches, self._clock())
         for mismatch in new:
-            text = f"VIP {mismatch}"
+            text = f"{self._title(mismatch.address)} {mismatch}"
             self._reporter.log_event(mismatch.kind.value, text, vip=mismatch.address, is_warning=True)
         for mismatch in ended:
-            text = f"VIP {mismatch.address}: export to {mismatch.session} is correct again"
+            route = f"{self._title(mismatch.address)} {mismatch.address}"
+            text = f"{route}: export to {mismatch.session} is correct again"
             self._reporter.log_event("export_restored", text, vip=mismatch.address)
+
+    def _title(self, route: Route) -> str:
+        return "VIP" if route in self._announced().vips else "Route"
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the signs of a file of the routing daemon that does not fit the configuration."""
+        remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
+        what = "the routing daemon does not export what the node announces"
+        texts = sorted(map(str, self._monitor.reported))
+        yield from merged(Problem("export_mismatch", what, text, remedy=remedy) for text in texts)
+        neighbours = {session.neighbour for session in self.sessions.values()}
+        for peer in self._block.peers if self._is_readable else ():
+            if peer.address not in neighbours:
+                what = f"the routing daemon has no session with {peer.address}"
+                yield Problem("peer_not_configured", what, f"peer {peer.name}", remedy=remedy)
 
     def _forget_sessions(self) -> None:
         """Treat all sessions as not established while the routing daemon does not answer."""

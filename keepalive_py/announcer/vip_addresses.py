@@ -1,14 +1,17 @@
-"""Put the virtual addresses on the interfaces from which the routing daemon announces them."""
+"""Put the virtual addresses on the interfaces from which the routing daemon announces them, and switch the
+interface to which its local routes lead."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Final
 
+from keepalive_py.announcer.announcement import Announcement
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.config.blocks.bgp_announcer import NO_INTERFACE, BgpAnnouncer
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
@@ -58,22 +61,27 @@ class VipAddresses:
         self._placement = AddressPlacement(kernel, self._ownership, interfaces, gap=delete_before_add)
         self._drifted: frozenset[Address] = frozenset()
 
-    async def load(self) -> dict[Address, VipState]:
-        """Make the interfaces. Return the addresses that are announced or draining already."""
+    async def load(self) -> Announcement:
+        """Make the interfaces. Return what is announced already."""
         self._ownership.load()
         await self._kernel.run(self._placement.prepare)
         positions = await self._kernel.run(self._placement.found)
-        return {
+        vips = {
             address: VISIBLE_STATES[position]
             for address, position in positions.items()
             if position in VISIBLE_STATES
         }
+        local = (await self._kernel.run(self._kernel.links)).get(LOCAL_INTERFACE)
+        return Announcement(vips, takes_answers=local is not None and local.up)
 
-    async def update(self, states: Mapping[Address, VipState]) -> None:
-        """Put every address on the interface of its state, and remove all others of ours."""
+    async def update(self, announcement: Announcement) -> None:
+        """Put every address on the interface of its state, and remove all others of ours. Without local
+        routes their interface stays as it is: the routing daemon may have those of an earlier file."""
         self.needs_update = False
-        positions = {address: POSITIONS[state] for address, state in states.items()}
+        positions = {address: POSITIONS[state] for address, state in announcement.vips.items()}
         repair = self._drift.repairs()
+        if announcement.takes_answers:
+            await self._switch_local_routes(self._kernel.ensure_dummy)
         try:
             if repair:
                 self._log_restored(await self._kernel.run(self._placement.restore_interfaces))
@@ -83,10 +91,21 @@ class VipAddresses:
             self._reporter.warn_once(f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._kernel.run(self._placement.prepare)
+        if announcement.local.ranges and not announcement.takes_answers:
+            await self._switch_local_routes(self._kernel.set_down)
+
+    async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
+        """A failure does not hold the addresses back. It shows as a wrong export."""
+        try:
+            await self._kernel.run(change, LOCAL_INTERFACE)
+        except (KeepaliveError, OSError) as error:
+            self.needs_update = True
+            self._reporter.warn_once(f"Cannot switch the local routes: {error}; retrying")
 
     async def remove_all(self) -> None:
         """Raise KeepaliveError, OSError."""
         await self._kernel.run(self._placement.place, {})
+        await self._kernel.run(self._kernel.set_down, LOCAL_INTERFACE)
 
     def _log_restored(self, interfaces: Iterable[str]) -> None:
         for name in interfaces:

@@ -1,25 +1,27 @@
-"""Decide which virtual addresses are announced."""
+"""Decide which virtual addresses are announced, and with them the local routes."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
+from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
-from keepalive_py.announcer.policy import Timing, VipObservation, VipPolicy, VipState
+from keepalive_py.announcer.policy import VISIBLE, Timing, VipObservation, VipPolicy, VipState
 from keepalive_py.announcer.reporter import Reporter
+from keepalive_py.announcer.routing.client import Exports, route_of
 from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusReader, modules
 from keepalive_py.announcer.vips import Vip, vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import Eligibility, ServiceStatus, Tristate, VipStatus, eligibility
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
 from keepalive_py.plan.table import ServiceKey
-
-VISIBLE: Final = (VipState.ANNOUNCED, VipState.DRAINING)
+from keepalive_py.system import log
 
 
 class VipStates:
@@ -29,6 +31,8 @@ class VipStates:
         self, source: ServiceSource, node: Node, connections: ConnectionMonitor, reporter: Reporter
     ) -> None:
         self.policies: dict[Address, VipPolicy] = {}
+        self.announcement = Announcement()
+        self._local = LocalRoutes()
         self._source = source
         self._node = node
         self._connections = connections
@@ -47,12 +51,14 @@ class VipStates:
             initial_check_timeout=self._block.initial_check_timeout,
         )
 
-    def configure(self, config: Config, block: BgpAnnouncer, present: Mapping[Address, VipState]) -> None:
-        """Take the addresses of a configuration. New ones that are `present` on an interface keep that state
-        until they are evaluated."""
+    def configure(self, config: Config, block: BgpAnnouncer) -> None:
+        """Take the addresses of a configuration. New ones that are in the announcement, from an earlier
+        daemon, keep that state until they are evaluated."""
+        present = self.announcement.vips
         self._block = block
         self._services = self._status_reader()
         self._vips = vips_of(config, block, self._source.fwmarks())
+        self._local = local_routes_of(config, self._vips)
         self._leaving.clear()
         self._held.clear()
         timing = Timing(
@@ -69,7 +75,7 @@ class VipStates:
         self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
 
     def _new_policy(self, address: Address, timing: Timing, state: VipState | None) -> VipPolicy:
-        if state is None:
+        if state is None or state not in VISIBLE:
             return VipPolicy(timing, self._source.clock())
         text = f"VIP {address} is already {state.value}, keeping it"
         self._reporter.log_event("vip_adopted", text, vip=address)
@@ -80,12 +86,15 @@ class VipStates:
         drain = Drain(by="keepalive-py", reason="stop or reload", created_at=time.time())
         self._leaving.update(dict.fromkeys(addresses, drain))
 
+    def stop(self, *, keep_table: bool) -> None:
+        """Nobody will fetch unknown connections, so only addresses that stay in service keep the local
+        routes."""
+        idle = {address for address, policy in self.policies.items() if policy.state not in VISIBLE}
+        self._local = replace(self._local, users=self._local.users - idle if keep_table else frozenset())
+        self._decide()
+
     def any_visible(self, addresses: Iterable[Address]) -> bool:
         return any(self.policies[address].state in VISIBLE for address in addresses)
-
-    def exported(self) -> dict[Address, bool]:
-        """Return for every address whether it should be exported."""
-        return {address: policy.state in VISIBLE for address, policy in self.policies.items()}
 
     def states(self) -> dict[Address, VipState]:
         return {address: policy.state for address, policy in self.policies.items()}
@@ -105,14 +114,31 @@ class VipStates:
         return min([*deadlines, self._services.next_deadline()])
 
     def evaluate(self, uplinks: Mapping[str, Tristate]) -> bool:
-        """Change the states that are due, and return whether any did. `uplinks`: whether each is up."""
+        """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
+        each is up."""
         required = modules(self._block.modules, self._source.module_status)
-        changed = [address for address in self.policies if self._evaluate(address, uplinks, required)]
-        return bool(changed)
+        for address in self.policies:
+            self._evaluate(address, uplinks, required)
+        return self._decide()
+
+    def _decide(self) -> bool:
+        before, now = self.announcement, self._source.clock()
+        fitness = {address: result.standing for address, result in self._eligibilities.items()}
+        fitness |= {address: Tristate.NO for address, each in self.policies.items() if each.is_damped(now)}
+        self.announcement = decide(
+            self.states(), fitness, self._node.obstacles, self._local, took_answers=before.takes_answers
+        )
+        if self._local.ranges and self.announcement.takes_answers != before.takes_answers:
+            log.info(f"Local routes are {self._local_state.replace('_', ' ')}")
+        return self.announcement != before
+
+    @property
+    def _local_state(self) -> str:
+        return "announced" if self.announcement.takes_answers else "not_announced"
 
     def _evaluate(
         self, address: Address, uplinks: Mapping[str, Tristate], required: Mapping[str, Tristate]
-    ) -> bool:
+    ) -> None:
         vip, policy = self._vips[address], self.policies[address]
         obstacle = self._node.obstacles.get(address, "")
         services = self._held[address] if self._held else self._services.services(vip)
@@ -122,10 +148,8 @@ class VipStates:
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)
         before = policy.state
         observation = VipObservation(result.standing, drain is not None, is_quiet)
-        if not policy.evaluate(observation, self._source.clock()):
-            return False
-        self._log_change(address, before, result, drain)
-        return True
+        if policy.evaluate(observation, self._source.clock()):
+            self._log_change(address, before, result, drain)
 
     def _drain_of(self, address: Address) -> Drain | None:
         return self._leaving.get(address) or self._node.drains.of(address, time.time())
@@ -141,11 +165,21 @@ class VipStates:
             text += ", damped"
         self._reporter.log_event(f"vip_{policy.state.value}", text, vip=address, reason=result.why.value)
 
-    def status(self, exports: Mapping[str, Collection[Address]]) -> dict[str, Any]:
+    def status(self, exports: Exports) -> dict[str, Any]:
         """Return the addresses as JSON. `exports` are the exported addresses by session."""
         return {str(address): self._vip_status(address, exports) for address in self.policies}
 
-    def _vip_status(self, address: Address, exports: Mapping[str, Collection[Address]]) -> dict[str, Any]:
+    def local_status(self, exports: Exports) -> list[dict[str, Any]]:
+        return [
+            {
+                "prefix": str(prefix),
+                "state": self._local_state,
+                "exported_to": sorted(name for name in exports if route_of(prefix) in exports[name]),
+            }
+            for prefix in self._local.all
+        ]
+
+    def _vip_status(self, address: Address, exports: Exports) -> dict[str, Any]:
         policy, drain = self.policies[address], self._drain_of(address)
         return {
             "state": policy.state.value,

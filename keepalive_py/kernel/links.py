@@ -165,12 +165,14 @@ class Rtnetlink:
                 route.link("set", index=link.ifindex, state="up")
         return link
 
-    def delete_link(self, name: str) -> None:
-        """Delete the interface, if it exists. Raises KernelError."""
+    def set_down(self, name: str) -> bool:
+        """Set the interface down, if it exists. Return whether it was up."""
         link = self.links().get(name)
-        if link is not None:
-            with iproute(f"delete the interface {name}") as route:
-                route.link("del", index=link.ifindex)
+        if link is None or not link.up:
+            return False
+        with iproute(f"set the interface {name} down") as route:
+            route.link("set", index=link.ifindex, state="down")
+        return True
 
     def change_addresses(
         self, changes: Sequence[AddressChange], *, announced: Collection[Place] = ()

@@ -143,6 +143,12 @@ class MemoryNetwork(Rtnetlink):
             self.set_link(name)
         return self.links()[name]
 
+    def set_down(self, name: str) -> bool:
+        was_up = name in self.links() and self.links()[name].up
+        if was_up:
+            self.set_link(name, up=False)
+        return was_up
+
     def delete_link(self, name: str) -> None:
         if name in self.links():
             self.remove_link(name)

@@ -19,6 +19,7 @@ from keepalive_py.lab.waiting import equal
 
 TIMEOUT = 20.0  # s
 PLAIN, OWN, DRAINING = "192.0.2.10", "192.0.2.11", "192.0.2.12"
+LOCAL_ROUTES = ["10.200.0.0/16", "10.200.1.1", "10.200.1.2/31"]
 OWN_ATTRIBUTES = "community 65000:2\n large_community 4200000000:1:2\n local_preference 300\n med 7\n"
 CONFIG = f"""
 bgp_announcer {{
@@ -33,6 +34,10 @@ bgp_announcer {{
 }}
 session_replication {{
     member 10.1.1.2\n member 10.1.1.3\n local_range 10.200.0.0/16\n certificate /c.pem\n key /c.key
+}}
+local_address_group local {{\n 10.200.1.1-10.200.1.3\n }}
+virtual_server {PLAIN} 80 {{
+    lvs_sched rr\n lvs_method FNAT\n laddr_group_name local\n protocol TCP\n real_server 10.3.0.1 80 {{\n }}
 }}
 """
 SWITCH = """
@@ -124,6 +129,14 @@ def test_the_switches_get_our_addresses_with_their_attributes_and_nothing_else(l
     inner = {PLAIN: ("100",), OWN: ("300",), DRAINING: ("0",)}
     wait(lambda: {DRAINING: ("0",), **lab.routes(1, "local_pref")}, inner)
     wait(lambda: [PLAIN, OWN, DRAINING] in lab.exported(), True)
+
+    link(lab.node, "kalocal", lab.node, "kalocal-end")
+    everything = [*LOCAL_ROUTES, PLAIN, OWN, DRAINING]
+    wait(lambda: sorted(lab.routes(0)), everything)
+    wait(lambda: everything in lab.exported(), True)
+    assert {lab.routes(0, "community", "path")[route] for route in LOCAL_ROUTES} == {("", "65101")}
+    lab.node.ip("link set kalocal down")
+    wait(lambda: sorted(lab.routes(0)), [PLAIN, OWN, DRAINING])
 
     if lab.kind == "exabgp":  # the address goes while the feed cannot tell
         feed = feed_of(lab.daemon.children[0].pid)

@@ -7,6 +7,7 @@ import contextlib
 import errno
 import os
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,7 +16,7 @@ import pytest
 from keepalive_py.config.blocks.session_replication import PORT
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
@@ -63,7 +64,7 @@ class Node:
         self.namespace.run(self.replicator.start())
 
     def add(self, entries: bytes) -> None:
-        self.namespace.call(self.table.add, 4, entries)
+        self.namespace.call(self.table.create, 4, entries)
 
     def cause_events(self, entries: list[bytes]) -> None:
         """Create, update and delete entries as another program would."""
@@ -128,12 +129,18 @@ def test_the_number_of_copies_follows_the_table(pair: Pair, monkeypatch: pytest.
     equal(lambda: pair[0].status().copies_held, 7, within=TIMEOUT, what="copies")
 
 
-def test_copies_that_the_kernel_refuses_are_counted(pair: Pair) -> None:
+def test_a_node_may_not_stop_while_its_buddy_refuses_copies(pair: Pair) -> None:
     first, second = pair
+    rivals = records(3, server_port=81)  # the same clients
     first.add(records(10))
-    second.add(records(3, server_port=81))  # the same clients
-    connect(pair)
-    equal(lambda: (second.count("received"), second.count("refused")), (7, 3), within=TIMEOUT, what="counts")
+    second.add(rivals)
+    for node in pair:
+        node.start()
+    eventually(lambda: second.count("refused") >= 6, within=TIMEOUT, what="a second attempt")
+    assert (second.count("received"), first.status().is_copied) == (7, False)
+    second.namespace.call(second.table.delete, 4, b"".join(extract_ends(decode_records(4, rivals))))
+    eventually(lambda: first.status().is_copied, within=TIMEOUT, what="the copies")
+    assert second.count("received") == 10
 
 
 def test_other_tasks_run_while_closed_connections_are_read(pair: Pair) -> None:
@@ -193,9 +200,9 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
 
     ours = encode(VIP)
     node.cause_events(ours + encode(socket.inet_aton("198.51.100.1")))
-    opened, ended, lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
+    (opened, _, ended), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
-    assert sorted(ended) == sorted(extract_ends(record for record in ours if record[-1] != established))
+    assert sorted(ended) == sorted(extract_server_ends(each for each in ours if each[-1] != established))
     assert not lost
 
 
@@ -207,7 +214,7 @@ def test_other_tasks_run_while_events_are_read(pair: Pair) -> None:
     async def read() -> bool:
         has_run = asyncio.Event()
         asyncio.get_running_loop().call_soon(has_run.set)
-        assert len((await node.table.read_events({VIP}))[0]) == count
+        assert len((await node.table.read_events({VIP}))[0].opened) == count
         return has_run.is_set()
 
     assert node.namespace.run(read())
@@ -256,12 +263,15 @@ def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pai
     first, second = pair
     ended, closing, reused, lasting = decode_records(4, records(4))
     second.add(ended + closing + lasting)
-    with contextlib.closing(second.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
-        other.send(changes.create(reused, 4, 2 * second.table.copy_time, 1))  # it is used there
-    first.add(closing[:-1] + bytes([TCP_STATES.index("TIME_WAIT")]))  # while no replicator ran
+    closed = closing[:-1] + bytes([TCP_STATES.index("TIME_WAIT")])  # while no replicator ran
+    with contextlib.closing(first.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
+        other.send(changes.create(closed, 4, 100, 1))
     first.start()
     first.cause_events([each[:-1] + bytes([TCP_STATES.index("CLOSE")]) for each in (ended, reused)])
     equal(lambda: first.count("ended"), 2, within=TIMEOUT, what="ends")
+    time.sleep(1)  # the kernel tells the age of an entry in whole seconds
+    with contextlib.closing(second.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
+        other.send(changes.create(reused, 4, second.table.timeouts.tcp[reused[-1]], 1))  # it is used there
     second.start()
     equal(lambda: held(second), [reused, lasting], within=TIMEOUT, what="the copies")
     eventually(lambda: ended not in held(first), within=TIMEOUT, what="the copy that came back")

@@ -16,12 +16,13 @@ from keepalive_py.announcer.bird_names import symbol
 from keepalive_py.announcer.routing.client import (
     REPLY_TIMEOUT,
     Exports,
+    Route,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
     address_or_none,
-    host_route,
     parse_in_thread,
+    parse_route,
     read_until,
 )
 from keepalive_py.net import Address
@@ -134,9 +135,9 @@ def parse_exports(sessions: Sequence[Session], replies: Sequence[Sequence[Line]]
     }
 
 
-def parse_routes(lines: Sequence[Line]) -> Iterator[Address]:
+def parse_routes(lines: Sequence[Line]) -> Iterator[Route]:
     for code, text in lines:
         words = text.split()
-        address = host_route(words[0]) if code == ROUTE and words and "/" in words[0] else None
+        address = parse_route(words[0]) if code == ROUTE and words and "/" in words[0] else None
         if address is not None:
             yield address

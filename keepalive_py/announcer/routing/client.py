@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Any, ClassVar, Final, TypeVar
 
+from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Address
@@ -22,7 +23,8 @@ READ_SIZE: Final = 1 << 16  # bytes
 MAX_ERROR_LENGTH: Final = 200  # characters of a routing daemon's own error message
 
 T = TypeVar("T")
-Exports = Mapping[str, frozenset[Address]]  # the exported host routes by the name of the session
+Route = Address | Network  # an address stands for its host route
+Exports = Mapping[str, frozenset[Route]]  # by the name of the session
 
 
 class RoutingDaemonError(KeepaliveError):
@@ -113,13 +115,15 @@ def last_line(text: bytes) -> str:
     return lines[-1][:MAX_ERROR_LENGTH] if lines else "failed without a message"
 
 
-def host_route(text: str) -> Address | None:
-    """Return the address of a host route, or None for other networks and other text."""
+def route_of(network: Network) -> Route:
+    return network.network_address if network.prefixlen == network.max_prefixlen else network
+
+
+def parse_route(text: str) -> Route | None:
     try:
-        network = ip_network(text)
+        return route_of(ip_network(text))
     except ValueError:
         return None
-    return network.network_address if network.prefixlen == network.max_prefixlen else None
 
 
 def address_or_none(text: object) -> Address | None:

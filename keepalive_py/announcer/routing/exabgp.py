@@ -22,22 +22,22 @@ from keepalive_py.announcer.routing.client import (
     READ_SIZE,
     REPLY_TIMEOUT,
     Exports,
+    Route,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
     address_or_none,
-    host_route,
     parse_in_thread,
+    parse_route,
     read_until,
 )
 from keepalive_py.announcer.routing.feed import (
     RouteFeed,
     Routes,
     RouteSource,
-    host_network,
+    prefix_of,
 )
 from keepalive_py.config.blocks.bgp_attributes import format_community
-from keepalive_py.net import Address
 from keepalive_py.system.atomic_write import open_fifo
 
 DIRECTORY: Final = "/run/exabgp"
@@ -136,11 +136,11 @@ def parse_sessions(text: str) -> list[Session]:
     return sessions
 
 
-def parse_routes(text: str) -> dict[str, set[Address]]:
-    routes: dict[str, set[Address]] = {}
+def parse_routes(text: str) -> dict[str, set[Route]]:
+    routes: dict[str, set[Route]] = {}
     for line in text.splitlines():
         match = ROUTE.search(f"{line} ")
-        address = host_route(match["prefix"]) if match else None
+        address = parse_route(match["prefix"]) if match else None
         if match and address is not None:
             routes.setdefault(match["peer"], set()).add(address)
     return routes
@@ -157,17 +157,17 @@ class Feed(RouteFeed):
     def __init__(self, source: RouteSource, location: str = "", output: TextIO | None = None) -> None:
         super().__init__(source, location)
         self._output = output or sys.stdout
-        self._announced: dict[Address, bool | None] = {}  # None: by another feed
+        self._announced: dict[Route, bool | None] = {}  # None: by another feed
         self._compare_at = 0.0
         self._partial_line = b""
 
     async def send(self, routes: Routes) -> None:
         for address in self._announced.keys() - routes.keys():
-            print(f"withdraw route {host_network(address)} next-hop self", file=self._output)
+            print(f"withdraw route {prefix_of(address)} next-hop self", file=self._output)
         for address, drained in routes.items():
             if self._announced.get(address) is not drained:
                 attributes = self._attributes(address, drained)
-                print(f"announce route {host_network(address)} next-hop self{attributes}", file=self._output)
+                print(f"announce route {prefix_of(address)} next-hop self{attributes}", file=self._output)
         if time.monotonic() >= self._compare_at:
             self._compare_at = time.monotonic() + COMPARE_INTERVAL
             print("show adj-rib out", file=self._output)
@@ -180,14 +180,12 @@ class Feed(RouteFeed):
             address for routes in parse_routes(lines.decode(errors="replace")).values() for address in routes
         }
         unknown = [
-            address
-            for address in listed
-            if address not in self._announced and any(address in prefix for prefix in self.source.prefixes)
+            address for address in listed if address not in self._announced and self.source.owns(address)
         ]
         self._announced.update(dict.fromkeys(unknown))
         return bool(unknown)
 
-    def _attributes(self, address: Address, is_draining: bool) -> str:
+    def _attributes(self, address: Route, is_draining: bool) -> str:
         attributes, prepend = self.source.attributes_of(address, is_draining=is_draining), self.source.prepend
         text = ""
         for name, values in (

@@ -1,7 +1,8 @@
 """Send routes to routing daemons that do not read addresses from interfaces (ExaBGP, GoBGP).
 
-The routes are the host addresses on the announcer's interfaces, whichever program added them. The feed only
-reads the kernel, so it keeps the routes while keepalive-py restarts.
+The routes are the host addresses on the announcer's interfaces, whichever program added them, and the local
+routes while their interface is up. The feed only reads the kernel, so it keeps the routes while keepalive-py
+restarts.
 """
 
 from __future__ import annotations
@@ -10,11 +11,13 @@ import abc
 import asyncio
 import sys
 from collections.abc import Mapping
+from ipaddress import ip_network
 from typing import ClassVar, Final
 
-from keepalive_py.announcer.routing.client import RoutingDaemonError
+from keepalive_py.announcer.routing.client import Route, RoutingDaemonError, route_of
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.config.blocks.bgp_attributes import RouteAttributes
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.links import Rtnetlink
@@ -23,29 +26,41 @@ from keepalive_py.system.log import LogOnce
 
 RETRY_INTERVAL: Final = 0.1  # seconds after the addresses could not be read
 
-Routes = Mapping[Address, bool]  # whether the address is draining
+Routes = Mapping[Route, bool]  # whether the address is draining
 
 
 @dataclass(frozen=True, slots=True)
 class RouteSource:
     """The interfaces and prefixes that routes are made of. `prepend` is prepended to the AS path of draining
-    addresses. `attributes` are by address; None has those of all."""
+    addresses. `attributes` are by address; None has those of all. The `local` routes have none."""
 
     interface: str
     drain_interface: str
     prefixes: tuple[Network, ...]
     prepend: tuple[int, ...] = ()
     attributes: Mapping[Address | None, RouteAttributes] = field(default_factory=dict)
+    local: tuple[Network, ...] = ()
 
-    def attributes_of(self, address: Address, *, is_draining: bool) -> RouteAttributes:
+    def owns(self, route: Route) -> bool:
+        """Return whether the feed withdraws this route when it is not wanted."""
+        if not isinstance(route, Network) and any(route in prefix for prefix in self.prefixes):
+            return True
+        network = ip_network(route)
+        return any(each.overlaps(network) and each.prefixlen <= network.prefixlen for each in self.local)
+
+    def attributes_of(self, address: Route, *, is_draining: bool) -> RouteAttributes:
+        if isinstance(address, Network) or ip_network(address) in self.local:
+            return RouteAttributes()
         common, own = (self.attributes.get(key, RouteAttributes()) for key in (None, address))
         return common.merged(own).draining() if is_draining else common.merged(own)
 
     def routes(self, kernel: Rtnetlink) -> Routes:
         """Read the addresses. Raise KernelError, OSError."""
-        names = {link.ifindex: name for name, link in kernel.links().items()}
+        links = kernel.links()
+        names = {link.ifindex: name for name, link in links.items()}
         draining = {self.interface: False, self.drain_interface: True}
-        routes: dict[Address, bool] = {}
+        takes_answers = LOCAL_INTERFACE in links and links[LOCAL_INTERFACE].up
+        routes = dict.fromkeys(map(route_of, self.local if takes_answers else ()), False)
         for entry in kernel.addresses():
             name = names.get(entry.ifindex, "")
             is_host = entry.length == entry.address.max_prefixlen
@@ -74,8 +89,8 @@ class RouteFeed(abc.ABC):
         return False
 
 
-def host_network(address: Address) -> str:
-    return f"{address}/{address.max_prefixlen}"
+def prefix_of(route: Route) -> str:
+    return str(ip_network(route))
 
 
 async def run_feed(feed: RouteFeed, changed: asyncio.Event, interval: float) -> None:

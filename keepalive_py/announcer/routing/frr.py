@@ -16,15 +16,15 @@ from keepalive_py.announcer.routing.client import (
     MAX_REPLY_BYTES,
     REPLY_TIMEOUT,
     Exports,
+    Route,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
     address_or_none,
-    host_route,
     last_line,
     parse_in_thread,
+    parse_route,
 )
-from keepalive_py.net import Address
 
 DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
@@ -134,14 +134,14 @@ def parse_bfd(reply: Any) -> dict[str, str]:
 
 def parse_exports(names: Sequence[str], replies: Sequence[Any]) -> Exports:
     """Combine the replies of a session, of which there is one for each address family."""
-    exports: dict[str, frozenset[Address]] = {}
+    exports: dict[str, frozenset[Route]] = {}
     for name, reply in zip(names, replies, strict=True):
         exports[name] = exports.get(name, frozenset()) | parse_routes(reply)
     return exports
 
 
-def parse_routes(reply: Any) -> set[Address]:
-    addresses = {host_route(prefix) for prefix in _section(reply, "advertisedRoutes")}
+def parse_routes(reply: Any) -> set[Route]:
+    addresses = {parse_route(prefix) for prefix in _section(reply, "advertisedRoutes")}
     return {address for address in addresses if address is not None}
 
 

@@ -11,25 +11,24 @@ from typing import Any, Final
 
 from keepalive_py.announcer.routing.client import (
     Exports,
+    Route,
     RoutingDaemonClient,
     Session,
     address_or_none,
-    host_route,
     parse_in_thread,
+    parse_route,
     run,
     run_json,
 )
-from keepalive_py.announcer.routing.feed import RouteFeed, Routes, host_network
-from keepalive_py.config.blocks.bgp_announcer import Network
+from keepalive_py.announcer.routing.feed import RouteFeed, Routes, RouteSource, prefix_of
 from keepalive_py.config.blocks.bgp_attributes import RouteAttributes, format_community
-from keepalive_py.net import Address
 
 ESTABLISHED: Final = 6  # SessionState of gobgp.proto
 STATES: Final = ("unknown", "idle", "connect", "active", "opensent", "openconfirm", "established")
 AFI: Final = {1: 4, 2: 6}
 AS_PATH, MED, LOCAL_PREF, COMMUNITIES, LARGE_COMMUNITIES = 2, 4, 5, 8, 32  # types of path attributes
 
-Route = tuple[RouteAttributes, tuple[int, ...]]  # with its AS path
+Path = tuple[RouteAttributes, tuple[int, ...]]  # with its AS path
 
 
 def _command(location: str) -> list[str]:
@@ -48,9 +47,9 @@ class Client(RoutingDaemonClient):
         return await parse_in_thread("GoBGP", parse_sessions, reply)
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
-        exports: dict[str, frozenset[Address]] = {}
+        exports: dict[str, frozenset[Route]] = {}
         for session in sessions:
-            routes: set[Address] = set()
+            routes: set[Route] = set()
             for family in session.families:
                 words = ["neighbor", session.name, "adj-out", "-a", f"ipv{family}"]
                 reply = await run_json([*self.command, *words])
@@ -64,9 +63,9 @@ class Feed(RouteFeed):
 
     async def send(self, routes: Routes) -> None:
         command = _command(self.location)
-        for family in sorted({prefix.version for prefix in self.source.prefixes}):
+        for family in sorted({prefix.version for prefix in (*self.source.prefixes, *self.source.local)}):
             reply = await run_json([*command, "-j", "global", "rib", "-a", f"ipv{family}"])
-            current = parse_table(reply, self.source.prefixes)
+            current = parse_table(reply, self.source)
             wanted = {address: drained for address, drained in routes.items() if address.version == family}
             for address in current.keys() - wanted.keys():
                 await self._change("del", address)
@@ -76,12 +75,12 @@ class Feed(RouteFeed):
                 if current.get(address) != route:
                     await self._change("add", address, *_words(route))
 
-    async def _change(self, verb: str, address: Address, *attributes: str) -> None:
-        words = ["global", "rib", verb, "-a", f"ipv{address.version}", host_network(address)]
+    async def _change(self, verb: str, address: Route, *attributes: str) -> None:
+        words = ["global", "rib", verb, "-a", f"ipv{address.version}", prefix_of(address)]
         await run([*_command(self.location), *words, *attributes])
 
 
-def _words(route: Route) -> list[str]:
+def _words(route: Path) -> list[str]:
     attributes, path = route
     values = {
         "community": ",".join(map(format_community, attributes.communities)),
@@ -113,25 +112,25 @@ def _families(peer: dict[str, Any]) -> frozenset[int]:
     return versions or frozenset((4,))
 
 
-def parse_routes(reply: Any) -> set[Address]:
-    """Return the host routes of a table, which is `{"PREFIX": [...]}`."""
+def parse_routes(reply: Any) -> set[Route]:
+    """Return the routes of a table, which is `{"PREFIX": [...]}`."""
     prefixes = reply if isinstance(reply, dict) else {}
-    addresses = {host_route(prefix) for prefix in prefixes}
+    addresses = {parse_route(prefix) for prefix in prefixes}
     return {address for address in addresses if address is not None}
 
 
-def parse_table(reply: Any, prefixes: Sequence[Network]) -> dict[Address, Route]:
-    """Return the host routes in `prefixes` of `gobgp -j global rib`, without those learned from a peer."""
+def parse_table(reply: Any, source: RouteSource) -> dict[Route, Path]:
+    """Return our routes in `gobgp -j global rib`, without those learned from a peer."""
     return {
         address: _route(path)
         for text in (reply if isinstance(reply, dict) else ())
-        if (address := host_route(text)) is not None and any(address in prefix for prefix in prefixes)
+        if (address := parse_route(text)) is not None and source.owns(address)
         for path in reply[text]
         if isinstance(path, dict) and address_or_none(path.get("neighbor-ip")) is None
     }
 
 
-def _route(path: dict[str, Any]) -> Route:
+def _route(path: dict[str, Any]) -> Path:
     by_type = {attribute.get("type"): attribute for attribute in path.get("attrs") or ()}
 
     def value(kind: int, name: str) -> Any:

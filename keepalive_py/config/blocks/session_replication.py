@@ -30,7 +30,7 @@ from keepalive_py.net import Address
 __all__ = ["LOCAL_INTERFACE", "SessionReplication", "session_replication_of"]
 
 PORT: Final = 4784
-LOCAL_INTERFACE: Final = "kalocal"  # exists while this node can take the answers of real servers
+LOCAL_INTERFACE: Final = "kalocal"  # is up while this node can take the answers of real servers
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -58,6 +58,14 @@ def extract_ends(records: Iterable[Record]) -> list[Ends]:
     return [record[: len(record) // 2] for record in records]
 
 
+def extract_server_ends(records: Iterable[Record]) -> list[Ends]:
+    """Return the ends of the servers' packets."""
+    return [
+        each[:1] + each[19:25] + each[13:19] if len(each) == 26 else each[:1] + each[55:73] + each[37:55]
+        for each in records
+    ]
+
+
 def decode_flow(record: Record) -> Flow:
     return Flow(*RECORDS[SIZES[len(record)]].unpack(record)[:-1])
 

@@ -6,7 +6,7 @@ Standards: linux/netfilter/nfnetlink_log.h.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -28,9 +28,9 @@ COMMAND, MODE, FLUSH_TIME, QUEUE_THRESHOLD = 1, 2, 4, 5  # enum nfulnl_attr_conf
 BIND: Final = 1  # NFULNL_CFG_CMD_BIND
 COPY_PACKET: Final = 2  # NFULNL_COPY_PACKET
 PAYLOAD: Final = 9  # NFULA_PAYLOAD
-# An IPv6 header and the ports, or an IPv4 header with options for 20 bytes. A segment of TCP has as many with
-# its timestamps, so that most messages are alike.
-COPIED_BYTES: Final = 44
+# An IPv6 header, the ports and the sequence number, or an IPv4 header with options for 20 bytes. A segment of
+# TCP has as many with its timestamps, so that most messages are alike.
+COPIED_BYTES: Final = 48
 MIN_PACKET_BYTES: Final = 24  # an IPv4 header and the ports
 DONE_BYTES: Final = 20  # the NLMSG_DONE after several packets
 
@@ -49,11 +49,21 @@ def bind(group: int, *, threshold: int, delay: int, sequence: int) -> bytes:
 
 def decode_ends(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[Ends]:
     """Return the ends of the packets with ports, in any order. `reverse`: the destination comes first."""
+    return _decode(datagrams, partial(_find_layout, reverse=reverse))
+
+
+def decode_sequences(datagrams: Iterable[bytes]) -> dict[Ends, int]:
+    """Return the sequence numbers of segments of TCP by their ends."""
+    segments = _decode(datagrams, partial(_find_layout, reverse=False, more=4))
+    return {each[:-4]: int.from_bytes(each[-4:], "big") for each in segments}
+
+
+def _decode(datagrams: Iterable[bytes], find_layout: Callable[[bytes], Layout | None]) -> list[bytes]:
     messages: list[bytes] = []
     for datagram in datagrams:
         messages += _split_messages(datagram)
-    packets: list[Ends] = []
-    for _, group in decode_groups(messages, partial(_find_layout, reverse=reverse)):
+    packets: list[bytes] = []
+    for _, group in decode_groups(messages, find_layout):
         packets += group
     return packets
 
@@ -73,7 +83,8 @@ def _split_messages(datagram: bytes) -> list[bytes]:
     return messages
 
 
-def _find_layout(message: bytes, *, reverse: bool) -> Layout | None:
+def _find_layout(message: bytes, *, reverse: bool, more: int = 0) -> Layout | None:
+    """Locate the ends, and so many `more` bytes after the ports."""
     start, length = locate_attributes(message).get(PAYLOAD, (0, 0))
     packet, end = start + ATTRIBUTE.size, start + length
     if end - packet < MIN_PACKET_BYTES:
@@ -82,9 +93,9 @@ def _find_layout(message: bytes, *, reverse: bool) -> Layout | None:
         protocol, addresses, size, ports = packet + 9, packet + 12, 4, packet + (message[packet] & 15) * 4
     else:
         protocol, addresses, size, ports = packet + 6, packet + 8, 16, packet + 40
-    if message[protocol] not in (Protocol.TCP, Protocol.UDP) or ports + 4 > end:
+    if message[protocol] not in (Protocol.TCP, Protocol.UDP) or ports + 4 + more > end:
         return None
     source = expand((addresses, size), (ports, 2))
     destination = expand((addresses + size, size), (ports + 2, 2))
     ends = destination + source if reverse else source + destination
-    return Layout([*range(start, packet + 1), protocol], [protocol, *ends])
+    return Layout([*range(start, packet + 1), protocol], [protocol, *ends, *expand((ports + 4, more))])

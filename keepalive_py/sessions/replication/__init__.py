@@ -5,10 +5,15 @@ other node, its *buddy*: the next member in the order of addresses. When a packe
 a node does not know, because the switches chose another way or a node died, the kernel drops it and tells us;
 we ask the other members for the connection and put it into the kernel. TCP sends the packet again.
 
-The kernel gives a datagram of UDP to any real server without asking, so established UDP flows are copied to
-all members. A node that starts first gets the connections that use its own local addresses: their ports must
-not be given to new connections.
+A node that starts first gets the connections that use its own local addresses: their ports must not be given
+to new connections. Short connections are not copied. A copy expires unless it is prolonged, so nobody has to
+clean up after a dead node.
 
-Short connections are not copied. A copy expires unless it is prolonged, so nobody has to clean up after a
-dead node.
+| module | purpose |
+|---|---|
+| `holdings`, `pending` | pure: what each node should hold, and when a change is due |
+| `replicator`, `keeper` | send the changes of this node, and apply those of others |
+| `peer`, `server`, `messages`, `offsets` | the connections between the members |
+| `table`, `rules`, `resets` | the kernel |
+| `component`, `members`, `worker` | the part in the daemon, and the process for the rest |
 """

@@ -5,22 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import socket
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import cluster_of
-from keepalive_py.config.blocks.session_replication import (
-    LOCAL_INTERFACE,
-    SessionReplication,
-    session_replication_of,
-)
+from keepalive_py.config.blocks.session_replication import SessionReplication, session_replication_of
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
+from keepalive_py.kernel.nft_socket import has_table
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.problem import Problem
@@ -36,6 +32,7 @@ from keepalive_py.system.worker import WorkerProcess
 
 WORKER: Final = "keepalive_py.sessions.replication.worker"
 DATAPLANES: Final = frozenset({"ipvs", "nftables"})
+MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
 TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 
@@ -110,6 +107,7 @@ class SessionReplicator(Component):
         self._worker: WorkerProcess | None = None
         self._settings: Settings | None = None
         self._status = Status()
+        self._status_at = 0.0
         self._has_copies = asyncio.Event()
         self.published_address = ""  # by which nodes of a cluster find this one
         self._cluster = ClusterMembers(state)
@@ -137,8 +135,12 @@ class SessionReplicator(Component):
     @property
     def stop_obstacle(self) -> str:
         """Why a stop of this node would lose connections, or ""."""
-        is_safe = self._settings is None or self._status.is_copied
+        is_safe = self._settings is None or self._is_copied
         return "" if is_safe else "no other node has copies of all its connections"
+
+    @property
+    def _is_copied(self) -> bool:
+        return self._status.is_copied and time.monotonic() - self._status_at < MAX_STATUS_AGE
 
     async def configure(self, config: Config) -> None:
         """Wait at start until this node has the copies that it needs, since virtual addresses are announced
@@ -172,7 +174,6 @@ class SessionReplicator(Component):
             self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._on_start)
             await self._worker.start()
             await self._wait_for_copies(block.start_timeout)
-            await self._change_interface(Rtnetlink.ensure_dummy)
 
     async def _find_settings(self, config: Config, block: SessionReplication) -> Settings | None:
         try:
@@ -210,21 +211,13 @@ class SessionReplicator(Component):
         except TimeoutError:
             log.warning(f"Session replication: some members sent no copies within {timeout:g} s")
 
-    async def _change_interface(self, change: Callable[[Rtnetlink, str], object]) -> None:
-        """Create or delete the interface for which the routing daemon announces the local addresses."""
-        try:
-            with contextlib.closing(Rtnetlink()) as kernel:
-                await kernel.run(change, kernel, LOCAL_INTERFACE)
-        except (KeepaliveError, OSError) as error:
-            log.warning(f"Session replication: {error}")
-
     def _on_start(self) -> None:
         assert self._worker is not None
         self._status = Status()  # that of a process that crashed would allow a stop
         self._worker.send(self._settings)
 
     def _on_status(self, status: Status) -> None:
-        self._status = status
+        self._status, self._status_at = status, time.monotonic()
         if status.is_complete:
             self._has_copies.set()
 
@@ -237,7 +230,7 @@ class SessionReplicator(Component):
             "node": self._settings.own,
             "pid": None if self._worker is None else self._worker.pid,
             "buddy": status.buddy or None,
-            "can_stop": status.is_copied,
+            "can_stop": self._is_copied,
             "members": {address: asdict(peer) for address, peer in status.peers.items()},
             "connections": status.connections,
             "copies_held": status.copies_held,
@@ -257,11 +250,6 @@ class SessionReplicator(Component):
             if peer.error and not peer.is_connected
         ]
 
-    async def release(self, *, keep_table: bool) -> None:
-        """Withdraw the local addresses: from now on other nodes translate the answers of real servers."""
-        if self._worker is not None and not keep_table:
-            await self._change_interface(Rtnetlink.delete_link)
-
     async def close(self, *, keep_table: bool) -> None:
         self.published_address = ""  # the cluster ends later, and must not start the worker again
         await cancel_and_wait(self._updates)
@@ -270,26 +258,16 @@ class SessionReplicator(Component):
 
     async def _stop(self, *, keep_rules: bool, keep_connections: bool) -> None:
         """Stop the worker. `keep_rules`: another daemon goes on with them. Otherwise they are removed, also
-        those of a daemon that was killed: without a worker they would delay packets in vain.
-
-        The interface stays while services do: the routing daemon may still announce local addresses by it."""
+        those of a daemon that was killed: without a worker they would delay packets in vain."""
         if self._worker is not None:
             self._worker.send(Stop(keep_connections))
             await self._worker.stop()
             self._worker, self._status = None, Status()
             self._has_copies.clear()
-        elif not has_interface():
+        elif not await asyncio.to_thread(has_table, rules.NAME):
             return
         if not keep_rules:
             try:
                 await rules.apply(rules.deletion())
             except (KeepaliveError, OSError, TimeoutError) as error:
                 log.warning(f"Session replication: cannot remove the table {rules.TABLE}: {error}")
-
-
-def has_interface() -> bool:
-    """Return whether replication is on in this network namespace, or was when a daemon was killed."""
-    try:
-        return bool(socket.if_nametoindex(LOCAL_INTERFACE))
-    except OSError:
-        return False

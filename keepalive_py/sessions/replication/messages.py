@@ -15,7 +15,7 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.columns import split
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, SIZES, Record
+from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them
@@ -25,21 +25,25 @@ TIME: Final = struct.Struct("!d")
 
 class Kind(enum.IntEnum):
     """The kinds of messages. The node that connects sends the first group, the other answers with the
-    second."""
+    second. Each ignores those that it does not know."""
 
     HELLO = 1  # version of the protocol, and the digest of pools
     COPY = 2  # connections to keep a copy of
-    ENDED = 3  # ends of connections that were closed
+    ENDED = 3  # ends of connections that were closed, or whose ports a new one has
     FIND = 4  # ends of packets that belong to no known connection
     SEND_OURS = 5  # local addresses of this node: send the connections that use them
     PING = 6
     OFFSETS = 15  # in both directions: of the connections in the next message. Version 2 may ignore it
-    STALE = 7  # ends of connections that were closed a while ago; earlier releases ignore it
+    STALE = 7  # ends of connections whose copies are to go. For members that sent no WELCOME
+    OPENED = 8  # like COPY, for new connections. They replace others with their ends
+    ENDED_BEFORE = 9  # seconds, and ends of connections that are over unless they had a packet since
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
     OURS_COMPLETE = 18
     PONG = 19
+    WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE
+    REFUSED = 21  # answer to COPY and OPENED: some are not in the table
 
 
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:
@@ -63,6 +67,11 @@ def join_records(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
 def decode_records(size: int, body: bytes) -> list[Record]:
     """Raise struct.error, KeyError if the message is malformed."""
     return split(body, RECORDS[size].size)
+
+
+def decode_ends(size: int, body: bytes) -> list[Ends]:
+    """Raise struct.error, KeyError if the message is malformed."""
+    return split(body, ENDS_RECORDS[size].size)
 
 
 def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
@@ -121,8 +130,8 @@ class Status:
     """What the worker tells the main process.
 
     `is_complete`: all members that can be reached have sent the connections of this node. `buddy`: the member
-    that keeps our copies, or ""; `is_copied`: it has all of them. `connections` are used on this node,
-    `copies_held` are for others.
+    that keeps our copies, or ""; `is_copied`: it has confirmed all of them. `connections` are used on
+    this node, `copies_held` are for others.
     """
 
     is_complete: bool = False

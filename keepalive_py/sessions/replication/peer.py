@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import ssl
 import struct
-import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
@@ -55,8 +55,8 @@ async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int
 
 
 class Peer:
-    """Another member, as the side that connects sees it. `on_entries` gets the connections that it sends, and
-    `on_change` is called when it comes or goes."""
+    """Another member, as the side that connects sees it. `on_entries` gets the connections that it sends
+    and its refusals, and `on_change` is called when it comes or goes. Times are those of the event loop."""
 
     def __init__(
         self,
@@ -70,6 +70,8 @@ class Peer:
         self.is_connected = False
         self.has_sent_ours = False
         self.was_tried = False
+        self.has_welcomed = False
+        self.confirmed_at = -math.inf  # it has processed what we sent until then
         self.delay: float | None = None  # s until it has processed what we sent
         self.error = ""
         self._settings = settings
@@ -98,6 +100,9 @@ class Peer:
         self._writer.writelines(messages)
         if self._writer.transport.get_write_buffer_size() > MAX_QUEUED:
             self._writer.transport.abort()
+
+    def ping(self) -> None:
+        self.send([encode(Kind.PING, 0, TIME.pack(asyncio.get_running_loop().time()))])
 
     async def drain(self) -> None:
         """Wait until most of the queued messages are sent."""
@@ -140,21 +145,21 @@ class Peer:
             reader, writer = await asyncio.open_connection(
                 self.address, self._settings.port, ssl=self._context, local_addr=(self._settings.own, 0)
             )
-        pings = asyncio.get_running_loop().create_task(self._ping(writer), name="pings")
+        pings = asyncio.get_running_loop().create_task(self._ping_repeatedly(), name="pings")
         try:
             requests = list(encode_addresses(self._settings.local_addresses))
             self._answers_expected = len(requests)
             writer.writelines([encode(Kind.HELLO, VERSION, self._settings.pools), *requests])
-            self._writer = writer
+            self._writer, self.has_welcomed = writer, False
             await self._read(reader)
         finally:
             self._writer = None
             pings.cancel()
             writer.transport.abort()
 
-    async def _ping(self, writer: asyncio.StreamWriter) -> None:
-        while not writer.is_closing():
-            writer.write(encode(Kind.PING, 0, TIME.pack(time.monotonic())))
+    async def _ping_repeatedly(self) -> None:
+        while True:
+            self.ping()
             await asyncio.sleep(PING_INTERVAL)
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
@@ -165,17 +170,19 @@ class Peer:
             if message is None:
                 return
             kind, size, body = message
-            if kind in (Kind.FOUND, Kind.OURS, Kind.OFFSETS):
+            if kind in (Kind.FOUND, Kind.OURS, Kind.OFFSETS, Kind.REFUSED):
                 self._on_entries(self, Kind(kind), size, body)
             elif kind == Kind.OURS_COMPLETE:
                 self._answers_expected -= 1
                 self.has_sent_ours = self.has_sent_ours or not self._answers_expected
+            elif kind == Kind.WELCOME:
+                self.has_welcomed = True
             elif kind == Kind.PONG:
-                self._on_pong(time.monotonic() - TIME.unpack(body)[0])
+                self._on_pong(TIME.unpack(body)[0])
 
-    def _on_pong(self, delay: float) -> None:
+    def _on_pong(self, sent_at: float) -> None:
         """The member accepted us, since it answers, and has processed everything that came before."""
-        self.delay = delay
+        self.confirmed_at, self.delay = sent_at, asyncio.get_running_loop().time() - sent_at
         if not self.is_connected:
             self.is_connected, self.error = True, ""
             log.info(f"Session replication: connected to {self.address}", peer=self.address)

@@ -1,78 +1,103 @@
-"""Changes that are not sent yet. Pure."""
+"""Changes that are not sent yet. Connections are known by the server's ends. Pure."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Sequence
-from itertools import islice, repeat, takewhile
-from typing import Final
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Sequence
+from itertools import islice, repeat
+from typing import Final, NamedTuple
 
-from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends
+from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_server_ends
 
 LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
 MAX_MISSED: Final = 200_000  # connections, 25 MB
 
 
+class Events(NamedTuple):
+    """Connections that were established, those that the server has closed, and those that were reset by the
+    client or have expired. The last may be alive: anybody can send a reset, and a flow can move."""
+
+    opened: Sequence[Record] = ()
+    closed: Sequence[Ends] = ()
+    abandoned: Sequence[Ends] = ()
+
+
 class MissedEnds:
-    """Connections that ended while a member could not be told. Its copies last for `copy_time` seconds."""
+    """The latest connections that ended while a member could not be told."""
 
-    def __init__(self, copy_time: float) -> None:
-        self._copy_time = copy_time
-        self._ended: dict[Ends, float] = {}  # with the time, in that order
+    def __init__(self) -> None:
+        self._ended: dict[Ends, float] = {}  # with the time
 
-    def add(self, closed: Iterable[Ends], now: float) -> None:
+    def add(self, closed: Iterable[Ends], at: float) -> None:
         for ends in closed:
             self._ended.pop(ends, None)
-            self._ended[ends] = now
-        old = sum(1 for _ in takewhile(lambda at: now - at > self._copy_time, self._ended.values()))
-        for ends in list(islice(self._ended, max(old, len(self._ended) - MAX_MISSED))):
-            del self._ended[ends]
+            self._ended[ends] = at
+        if len(self._ended) > MAX_MISSED:
+            for ends in list(islice(self._ended, len(self._ended) - MAX_MISSED)):
+                del self._ended[ends]
 
     def discard(self, opened: Sequence[Record]) -> None:
         """Forget those whose ports a new connection has."""
-        for ends in extract_ends(opened) if self._ended else ():
+        for ends in extract_server_ends(opened) if self._ended else ():
             self._ended.pop(ends, None)
 
     def clear(self) -> None:
         self._ended.clear()
 
-    def all(self) -> list[Ends]:
-        return list(self._ended)
+    def by_time(self) -> dict[int, list[Ends]]:
+        """Return them by a whole second at which they had ended."""
+        groups = defaultdict(list)
+        for ends, at in self._ended.items():
+            groups[int(at) + 1].append(ends)
+        return groups
 
 
 class PendingChanges:
     """Holds new connections back for `copy_after` seconds, because most end before and are then never copied,
-    and the end of others for LINGER_TIME. Connections are known by the client's ends."""
+    and the end of others for LINGER_TIME."""
 
     def __init__(self, copy_after: float) -> None:
         self.copy_after = copy_after
         self._opened: dict[Ends, tuple[float, Record]] = {}  # with the time when it is due, in that order
-        self._closed: deque[tuple[float, set[Ends]]] = deque()  # the same, in batches
-        self._reused: list[Ends] = []
+        self._shared: set[Ends] = set()  # those of them that a member has already
+        self._ended: deque[tuple[float, set[Ends], set[Ends]]] = deque()  # due, closed, abandoned
 
     def exclude_new(self, records: Sequence[Record]) -> list[Record]:
         """Return the connections that are not held back."""
-        pairs = zip(extract_ends(records), records, strict=True)
+        pairs = zip(extract_server_ends(records), records, strict=True)
         return [record for ends, record in pairs if ends not in self._opened]
 
-    def update(self, opened: Sequence[Record], closed: Iterable[Ends], now: float) -> None:
-        """Add what the kernel has reported since the last call."""
-        new = extract_ends(opened)
-        self._opened.update(zip(new, zip(repeat(now + self.copy_after), opened), strict=True))
-        ports_in_use = set(new)
-        for _, lingering in self._closed:
-            reused = lingering & ports_in_use
-            lingering.difference_update(reused)
-            self._reused += reused
-        copied = {ends for ends in closed if self._opened.pop(ends, None) is None}
-        self._closed.append((now + LINGER_TIME, copied))
+    @property
+    def has_new(self) -> bool:
+        return bool(self._opened)
 
-    def take(self, now: float) -> tuple[list[Ends], list[Record]]:
-        """Remove and return what is due: the ends of connections whose copies have to be deleted, then the
-        connections that have to be copied."""
-        ended, self._reused = self._reused, []
-        while self._closed and self._closed[0][0] <= now:
-            ended += self._closed.popleft()[1]
+    def update(self, events: Events, now: float) -> None:
+        """Add what the kernel has reported since the last call."""
+        new = extract_server_ends(events.opened)
+        self._opened.update(zip(new, zip(repeat(now + self.copy_after), events.opened), strict=True))
+        if in_use := set(new):
+            for _, closed, abandoned in self._ended:
+                closed.difference_update(closed & in_use)
+                abandoned.difference_update(abandoned & in_use)
+        self._ended.append((now + LINGER_TIME, self.drop(events.closed), self.drop(events.abandoned)))
+
+    def share(self, records: Collection[Record]) -> None:
+        """Note that a member has asked for these connections, so it must learn of their end."""
+        self._shared |= self._opened.keys() & extract_server_ends(records)
+
+    def drop(self, ended: Sequence[Ends]) -> set[Ends]:
+        """Do not copy these connections. Return those that other nodes may have."""
+        known = {ends for ends in ended if self._opened.pop(ends, None) is None}
+        return known | self._shared.intersection(ended) if self._shared else known
+
+    def take(self, now: float) -> Events:
+        """Remove and return what is due."""
+        closed: list[Ends] = []
+        abandoned: list[Ends] = []
+        while self._ended and self._ended[0][0] <= now:
+            _, some_closed, some_abandoned = self._ended.popleft()
+            closed += some_closed
+            abandoned += some_abandoned
         lasting = []
         for due, record in self._opened.values():
             if due > now:
@@ -80,4 +105,5 @@ class PendingChanges:
             lasting.append(record)
         for ends in list(islice(self._opened, len(lasting))):
             del self._opened[ends]
-        return ended, lasting
+        self._shared &= self._opened.keys()
+        return Events(lasting, closed, abandoned)

@@ -9,13 +9,20 @@ import math
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
-from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, select_destinations
-from keepalive_py.net import Protocol
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    Ends,
+    Record,
+    extract_ends,
+    extract_server_ends,
+    select_destinations,
+)
+from keepalive_py.sessions.replication.holdings import buddy_of, is_open, keeps_copies
+from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
+    TIME,
     Kind,
     Settings,
     Status,
@@ -26,7 +33,8 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.offsets import encode_offsets
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
-from keepalive_py.sessions.replication.pending import MAX_MISSED, MissedEnds, PendingChanges
+from keepalive_py.sessions.replication.pending import LINGER_TIME, MAX_MISSED, MissedEnds, PendingChanges
+from keepalive_py.sessions.replication.resets import send_resets
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -37,35 +45,34 @@ MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
 EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
 PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
 MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
-
-
-def buddy_of(own: str, members: Iterable[str]) -> str | None:
-    """Return the member that keeps the copies of `own`: the next one in the order of addresses."""
-    ordered = sorted(members, key=lambda text: ip_address(text).packed)
-    later = [member for member in ordered if ip_address(member).packed > ip_address(own).packed]
-    return next(iter(later or ordered), None)
+RETRY_DELAY: Final = 1.0  # s until refused copies are sent again; doubled each time
+RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
 
 class Replicator:
-    """Replicates the connections of this network namespace. `settings` cannot change."""
+    """Replicates the connections of this network namespace. `settings` cannot change; the next replicator
+    can go on with `missed`."""
 
-    def __init__(self, settings: Settings, table: ConnectionTable) -> None:
+    def __init__(self, settings: Settings, table: ConnectionTable, missed: MissedEnds | None = None) -> None:
         """Raise OSError if the certificate cannot be read."""
         connecting, listening = create_contexts(settings)
         self.settings = settings
-        self.counters: Counter[str] = Counter()
+        self.counters: Counter[str] = Counter(refused=0)
+        self._loop = asyncio.get_running_loop()
         self._table = table
         self._pending = PendingChanges(settings.copy_after)
-        self._missed = MissedEnds(table.copy_time)
-        self._recent: deque[list[Ends]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
-        self._has_lost_events = True  # connections may have ended while no replicator ran
-        self._spread_until = 0.0  # until then, members other than the buddy may have copies
-        self._alive: set[str] = set()
+        self._keeper = Keeper(table, self._pending, self.counters)
+        self._disputed: list[Ends] = []  # those of the keeper, after the members have deleted their copies
+        self._missed = missed or MissedEnds()
+        self._recent: deque[tuple[list[Ends], float]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
+        self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._purge = asyncio.Event()
-        self._server = ReplicationServer(settings, listening, table, self.counters)
+        self._server = ReplicationServer(settings, listening, self._keeper, self.counters)
         self._virtual = {address for address, _, _ in settings.services}
         self._buddy: Peer | None = None
-        self._is_copied = False
+        self._copied_at = math.inf  # when the last of all connections was sent to the buddy
+        self._retry: asyncio.TimerHandle | None = None
+        self._retry_delay = RETRY_DELAY
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._copy_all = asyncio.Event()
         self._peers = [
@@ -78,33 +85,41 @@ class Replicator:
     async def start(self) -> None:
         """Listen for other members. Raises OSError."""
         await self._server.start()
-        loop = asyncio.get_running_loop()
-        loop.add_reader(self._table.packets, self._ask)
+        self._loop.add_reader(self._table.packets, self._ask_for_packets)
+        self._loop.add_reader(self._table.resets, self._ask_for_resets)
         self._tasks = [
-            loop.create_task(self._copy_repeatedly(), name="copies"),
-            loop.create_task(self._send_repeatedly(), name="changes"),
-            loop.create_task(self._purge_repeatedly(), name="old copies"),
-            loop.create_task(self._count_repeatedly(), name="counts"),
+            self._loop.create_task(self._copy_repeatedly(), name="copies"),
+            self._loop.create_task(self._send_repeatedly(), name="changes"),
+            self._loop.create_task(self._purge_repeatedly(), name="old copies"),
+            self._loop.create_task(self._count_repeatedly(), name="counts"),
         ]
 
     async def close(self) -> None:
         """Copy what was held back, and disconnect."""
-        asyncio.get_running_loop().remove_reader(self._table.packets)
+        self._loop.remove_reader(self._table.packets)
+        self._loop.remove_reader(self._table.resets)
         self._send_changes(math.inf)
         for peer in self._peers:
             peer.close()
         self._server.close()
         await cancel_and_wait(self._tasks)
 
+    def start_over(self) -> None:
+        """Compare all connections with the members, since events or members may have been missed."""
+        self._copied_at = math.inf
+        self._copy_all.set()
+        self._purge.set()
+
     def status(self) -> Status:
+        needed = max(self._copied_at, self._loop.time() - SILENCE_LIMIT)
         return Status(
             is_complete=all(peer.has_answered for peer in self._peers),
             buddy="" if self._buddy is None else self._buddy.address,
-            is_copied=self._is_copied,
+            is_copied=self._buddy is not None and self._buddy.confirmed_at >= needed,
             connections=self._used,
             copies_held=self._copies,
             peers={peer.address: peer.status() for peer in self._peers},
-            counters={**self.counters, "refused": self._table.refused},
+            counters=dict(self.counters),
         )
 
     # ------------------------------------------------------------ our connections
@@ -114,11 +129,11 @@ class Replicator:
             await asyncio.sleep(BATCH_TIME)
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
-                opened, closed, has_overflowed = await self._table.read_events(self._virtual)
-                now = time.monotonic()
-                self._pending.update(opened, closed, now)
-                self._missed.discard(opened)
-                self._send_changes(now)
+                events, has_overflowed = await self._table.read_events(self._virtual)
+                self._missed.discard(events.opened)
+                self._pending.update(events, self._loop.time())
+                self._send_changes(self._loop.time())
+                self._copy_disputed()
                 is_complete = not has_overflowed
                 if has_overflowed:
                     log.warn_ratelimited(
@@ -127,109 +142,141 @@ class Replicator:
                     )
             if not is_complete:
                 self.counters["lost_events"] += 1
-                self._is_copied, self._has_lost_events = False, True
-                self._copy_all.set()
-                self._purge.set()
+                self.start_over()
 
-    def _send_changes(self, now: float) -> None:
-        """Tell the buddy of the connections that ended, and copy new ones to it."""
-        closed, opened = self._pending.take(now)
-        if closed:
-            self.counters["ended"] += len(closed)
-            self._send(Kind.ENDED, closed)
-            if time.monotonic() < self._spread_until:
-                for peer in self._peers:
-                    if peer is not self._buddy:
-                        peer.send(encode_records(Kind.STALE, closed))
+    def _send_changes(self, due: float) -> None:
+        """Tell all members of the connections that have ended or begun: any of them may have an entry."""
+        opened, closed, abandoned = self._pending.take(due)
+        self.counters["ended"] += len(closed) + len(abandoned)
+        self._send_to_all(encode_records(Kind.ENDED, closed))
+        for size, body in join_records(abandoned):
+            self._send_ended_before(size, body, LINGER_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
-        self._recent.append(closed)
-        if not all(peer.is_connected for peer in self._peers):
-            while self._recent:
-                self._missed.add(self._recent.popleft(), time.monotonic())
-        self._copy(opened)
+        self._recent.append(([*closed, *abandoned], self._loop.time() - LINGER_TIME))
+        if not self._are_all_connected():
+            self._note_missed()
+        self._copy(opened, are_new=True)
 
-    def _copy(self, records: Sequence[Record]) -> None:
-        if records:
-            self.counters["copied"] += len(records)
-            self._send(Kind.COPY, records)
+    def _send_to_all(self, messages: Iterable[bytes]) -> None:
+        if listed := list(messages):
+            for peer in self._peers:
+                peer.send(listed)
 
-    def _send(self, kind: Kind, records: Iterable[bytes]) -> None:
-        """Send records to the buddy, and those of UDP to all other members."""
-        parts = list(join_records(records))
+    def _send_ended_before(self, size: int, ends: bytes, age: float) -> None:
         for peer in self._peers:
-            selected = [
-                (size, body) for size, body in parts if peer is self._buddy or body[0] == Protocol.UDP
-            ]
-            for size, body in selected if kind is Kind.COPY else ():
-                if offsets := encode_offsets(self._table, self.settings, size, body):
-                    peer.send(offsets)
-            if selected:
-                peer.send(encode(kind, size, body) for size, body in selected)
+            if peer.has_welcomed:
+                peer.send([encode(Kind.ENDED_BEFORE, size, TIME.pack(age) + ends)])
+            else:
+                peer.send([encode(Kind.STALE, size, ends)])
+
+    def _copy(self, records: Sequence[Record], *, are_new: bool = False) -> None:
+        """Send connections to the members that keep them. New ones take their ports on all members."""
+        self.counters["copied"] += len(records)
+        for size, body in join_records(records):
+            offsets = encode_offsets(self._table, self.settings, size, body)
+            for peer in self._peers:
+                keeps = keeps_copies(body[0], is_buddy=peer is self._buddy)
+                if are_new and keeps and peer.has_welcomed:
+                    peer.send([*offsets, encode(Kind.OPENED, size, body)])
+                    continue
+                if are_new:
+                    peer.send(encode_records(Kind.ENDED, extract_ends(decode_records(size, body))))
+                if keeps:
+                    peer.send([*offsets, encode(Kind.COPY, size, body)])
+
+    def _copy_disputed(self) -> None:
+        disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
+        for size, body in join_records(disputed):
+            self._copy(self._pending.exclude_new(list(filter(is_open, self._table.find(size, body)))))
+
+    # ------------------------------------------------------------ changes of members
+
+    def _are_all_connected(self) -> bool:
+        return all(peer.is_connected for peer in self._peers)
 
     def _on_member_change(self) -> None:
         """Choose the buddy, and copy everything: a dead member's connections have only one copy left."""
         alive = {peer.address: peer for peer in self._peers if peer.is_connected}
         buddy = buddy_of(self.settings.own, alive)
         self._buddy = None if buddy is None else alive[buddy]
-        self._is_copied = False
-        self._copy_all.set()
-        self._spread_until = time.monotonic() + self._table.copy_time
-        if alive.keys() - self._alive:  # after a loss, a copy may be all that is left of a reused port
-            self._purge.set()
-        self._alive = set(alive)
+        self.start_over()
+
+    def _note_missed(self) -> None:
+        while self._recent:
+            self._missed.add(*self._recent.popleft())
 
     async def _purge_repeatedly(self) -> None:
-        """Delete the copies of connections whose end a member has missed. It copies them on when it returns,
+        """Delete the entries of connections whose end a member has missed. It copies them on when it returns,
         also to this node, so that is done twice."""
         while True:
             await self._purge.wait()
             self._purge.clear()
             with log.guard("deleting old copies"):
-                if self._has_lost_events:
-                    self._has_lost_events = False
-                    self._missed.add(
-                        await self._table.read_closed(self._virtual, MAX_MISSED), time.monotonic()
-                    )
+                await self._compare_closed()
                 await self._delete_missed()
                 await asyncio.sleep(EXCHANGE_TIME)
                 await self._delete_missed()
-                if len(self._alive) == len(self._peers) and not self._purge.is_set():
+                if self._are_all_connected() and not self._purge.is_set():
                     self._missed.clear()
 
-    async def _delete_missed(self) -> None:
-        self._missed.add((), time.monotonic())
-        for size, body in join_records(self._missed.all()):
-            self._table.delete_copies(size, body)
-            for peer in self._peers:
-                peer.send([encode(Kind.STALE, size, body)])
+    async def _compare_closed(self) -> None:
+        """These connections may have ended unnoticed, and their ports may be in use on another node now."""
+        closed = await self._table.read_closed(self._virtual, MAX_MISSED)
+        for size, body in join_records(closed):
+            records = decode_records(size, body)
+            for record, ends in zip(records, extract_server_ends(records), strict=True):
+                idle_time = self._table.timeouts.idle_time(record, closed[record])
+                if idle_time < math.inf:
+                    self._missed.add([ends], self._loop.time() - idle_time)
+            self._send_to_all(encode_records(Kind.FIND, extract_ends(records)))
             await asyncio.sleep(PURGE_PAUSE)
+
+    async def _delete_missed(self) -> None:
+        self._note_missed()
+        for ended_at, ends in self._missed.by_time().items():
+            for size, body in join_records(ends):
+                age = self._loop.time() - ended_at
+                self._keeper.forget_idle(size, body, age)
+                self._send_ended_before(size, body, age)
+                await asyncio.sleep(PURGE_PAUSE)
 
     async def _copy_repeatedly(self) -> None:
         """Copy all connections when something changed, and those that are used here before their copies
         expire."""
         while True:
-            try:
-                async with asyncio.timeout(self._table.copy_time / 3):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._table.timeouts.copy / 3):
                     await self._copy_all.wait()
-            except TimeoutError:
-                pass
+            if self._retry is None:
+                self._retry_delay = RETRY_DELAY
             copies_too = self._copy_all.is_set()
             self._copy_all.clear()
             try:
                 await self._copy_table(copies_too=copies_too)
             except (KeepaliveError, OSError) as error:
                 log.warn_ratelimited(f"Session replication: {error}; trying again")
-                await asyncio.sleep(1)
-                self._copy_all.set()
+                self._copy_again()
 
     async def _copy_table(self, *, copies_too: bool) -> None:
         buddy = self._buddy
+        if copies_too and self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
         async for used, copies in self._table.read_all():
             ours = select_destinations(used + copies if copies_too else used, self._virtual)
             self._copy(self._pending.exclude_new(ours))
             if buddy is not None:
                 await buddy.drain()
-        self._is_copied = buddy is not None and not self._copy_all.is_set()
+        if copies_too and buddy is not None and self._retry is None and not self._copy_all.is_set():
+            self._copied_at = self._loop.time()
+            buddy.ping()
+
+    def _copy_again(self) -> None:
+        """Some copies are missing. The cause may last, and a large table takes long."""
+        self._copied_at = math.inf
+        if self._retry is None:
+            self._retry = self._loop.call_later(self._retry_delay, self._copy_all.set)
+            self._retry_delay = min(2 * self._retry_delay, MAX_COUNT_INTERVAL)
 
     async def _count_repeatedly(self) -> None:
         """Count the connections for the status; the larger the table, the less often."""
@@ -246,23 +293,39 @@ class Replicator:
 
     # ------------------------------------------------------------ unknown packets
 
-    def _ask(self) -> None:
+    def _ask_for_packets(self) -> None:
         """Ask all members for the connections of packets that are unknown here."""
         packets = self._table.read_packets()
-        if packets:
-            self.counters["unknown_packets"] += len(packets)
-            messages = list(encode_records(Kind.FIND, packets))
-            for peer in self._peers:
-                peer.send(messages)
+        self.counters["unknown_packets"] += len(packets)
+        self._send_to_all(encode_records(Kind.FIND, packets))
 
-    def _on_entries(self, peer: Peer, kind: Kind, size: int, records: bytes) -> None:
-        """Add the connections that a member sent. Those that it found are used here from now on. Raises
-        ValueError, KeyError if the records are malformed."""
+    def _ask_for_resets(self) -> None:
+        resets, now = self._table.read_resets(), self._loop.time()
+        self._resets.append((now, resets))
+        while self._resets[0][0] < now - RESET_TIME:
+            self._resets.popleft()
+        self._send_to_all(encode_records(Kind.FIND, resets))
+
+    def _on_entries(self, peer: Peer, kind: Kind, size: int, body: bytes) -> None:
+        """Take an answer of a member. Connections that it found are used here from now on. Raises
+        ValueError, KeyError if it is malformed."""
         if kind is Kind.OFFSETS:
-            self._table.expect_offsets(size, records)
-            return
-        added = self._table.add(size, records)
-        if kind is Kind.FOUND:
-            self.counters["found"] += added
-            if added and peer is not self._buddy:
-                self._copy(decode_records(size, records))
+            self._table.expect_offsets(size, body)
+        elif kind is Kind.OURS:
+            self._keeper.add(size, body)
+        elif kind is Kind.REFUSED:
+            if peer is self._buddy:
+                self._copy_again()
+        elif found := self._keeper.add(size, body)[0]:
+            self.counters["found"] += found
+            records = decode_records(size, body)
+            if peer is not self._buddy:
+                self._copy(list(filter(is_open, records)))
+            self._repeat_resets({*extract_ends(records), *extract_server_ends(records)})
+
+    def _repeat_resets(self, found: set[Ends]) -> None:
+        recent = (resets for at, resets in self._resets if at >= self._loop.time() - RESET_TIME)
+        try:
+            send_resets([(ends, resets.pop(ends)) for resets in recent for ends in resets.keys() & found])
+        except OSError as error:
+            log.warn_ratelimited(f"Session replication: cannot pass on a reset: {error.strerror}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 import struct
 from collections import Counter
@@ -11,7 +12,9 @@ from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import decode_flow
 from keepalive_py.net import Protocol
+from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
+    TIME,
     VERSION,
     Kind,
     Settings,
@@ -20,7 +23,6 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import read_messages
-from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 
@@ -31,11 +33,11 @@ class ReplicationServer:
     """Counts in `counters` what it received and answered."""
 
     def __init__(
-        self, settings: Settings, tls: ssl.SSLContext | None, table: ConnectionTable, counters: Counter[str]
+        self, settings: Settings, tls: ssl.SSLContext | None, keeper: Keeper, counters: Counter[str]
     ) -> None:
         self._settings = settings
         self._tls = tls
-        self._table = table
+        self._keeper = keeper
         self._counters = counters
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
@@ -98,32 +100,39 @@ class ReplicationServer:
 
     def _answer(self, kind: int, size: int, body: bytes) -> Iterable[bytes]:
         """Raise ValueError, KeyError, struct.error if the message is malformed."""
+        if kind == Kind.HELLO:
+            return [encode(Kind.WELCOME)]
         if kind == Kind.PING:
             return [encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
-            found = self._table.find(size, body)
+            found = self._keeper.find(size, body)
             self._counters["answered"] += len(found)
-            return encode_connections(self._table, self._settings, Kind.FOUND, found)
-        if kind == Kind.COPY:
-            self._counters["received"] += self._table.add(size, body)
-        elif kind == Kind.OFFSETS:
-            self._table.expect_offsets(size, body)
+            return encode_connections(self._keeper.table, self._settings, Kind.FOUND, found)
+        if kind in (Kind.COPY, Kind.OPENED):
+            created, refused = self._keeper.add(size, body, are_new=kind == Kind.OPENED)
+            self._counters["received"] += created
+            return [encode(Kind.REFUSED)] if refused else []
+        if kind == Kind.OFFSETS:
+            self._keeper.table.expect_offsets(size, body)
         elif kind == Kind.ENDED:
-            self._table.delete(size, body)
+            self._keeper.forget(size, body)
+        elif kind == Kind.ENDED_BEFORE:
+            self._keeper.forget_idle(size, body[TIME.size :], TIME.unpack_from(body)[0])
         elif kind == Kind.STALE:
-            self._table.delete_copies(size, body)
+            self._keeper.forget_idle(size, body, math.inf)
         return ()
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
         """Send the connections that use these local addresses, and the flows of UDP."""
+        table = self._keeper.table
         async with self._listing:
-            async for used, copies in self._table.read_all():
+            async for used, copies in table.read_all():
                 flows = ((record, decode_flow(record)) for record in used + copies)
                 records = (
                     record
                     for record, flow in flows
                     if len(flow.local) == size and (flow.local in addresses or flow.protocol == Protocol.UDP)
                 )
-                writer.writelines(encode_connections(self._table, self._settings, Kind.OURS, records))
+                writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
                 await writer.drain()
         writer.write(encode(Kind.OURS_COMPLETE))

@@ -20,17 +20,25 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     Ends,
     Record,
     extract_ends,
+    extract_server_ends,
     select_destinations,
 )
 from keepalive_py.kernel.codecs.conntrack_events import build_filter, decode_events
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, outcome
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import attach
-from keepalive_py.net import Protocol
 from keepalive_py.sessions import kernel as sessions
+from keepalive_py.sessions.replication.holdings import CLOSED_STATES, ESTABLISHED, OPEN_STATES, Timeouts
 from keepalive_py.sessions.replication.messages import MAX_RECORDS
-from keepalive_py.sessions.replication.rules import ENDED_GROUP, UNKNOWN_GROUP
+from keepalive_py.sessions.replication.pending import Events
+from keepalive_py.sessions.replication.rules import (
+    ENDED_GROUP,
+    RESET_GROUP,
+    UNKNOWN_GROUP,
+    UNKNOWN_RESET_GROUP,
+)
 from keepalive_py.system import log
+from keepalive_py.system.atomic_write import read_setting
 
 UPDATE_GROUP, DESTROY_GROUP = 1 << 1, 1 << 2  # NFNLGRP_CONNTRACK_UPDATE and _DESTROY as a mask
 EVENT_QUEUE_BYTES: Final = 64 << 20  # about a second of 50,000 new connections
@@ -39,10 +47,7 @@ MAX_QUEUED_EVENTS: Final = 2 * EVENT_QUEUE_BYTES // 512
 EVENT_BATCH_SIZE, LOG_BATCH_SIZE = 1000, 50  # datagrams that take about 3 ms
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
-ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
-OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
-CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
-MAX_UDP_TIME: Final = 600  # s; a UDP flow that has more left is a copy
+MAX_UDP_TIME: Final = 600  # s; a UDP flow that has more left is a copy, whatever the timeout of UDP is
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
@@ -53,8 +58,7 @@ class ConnectionTable:
 
     def __init__(self) -> None:
         """Subscribe to the events. Raises OSError."""
-        self.copy_time = sessions.copy_time()
-        self.refused = 0  # copies that the kernel did not take
+        self.timeouts = _read_timeouts()
         self._offsets: dict[Ends, bytes] = {}
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
         self._events = NetlinkSocket(
@@ -63,43 +67,54 @@ class ConnectionTable:
         with socket.fromfd(self._events.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as events:
             attach(events, build_filter(self._socket.port))
         self.packets = _open_log(UNKNOWN_GROUP, UNKNOWN_DELAY)
+        self.resets = _open_log(UNKNOWN_RESET_GROUP, UNKNOWN_DELAY)
         self._ended = _open_log(ENDED_GROUP, ENDED_DELAY)
+        self._reset = _open_log(RESET_GROUP, ENDED_DELAY)
 
     def close(self) -> None:
-        for each in (self._socket, self._events, self.packets, self._ended):
+        for each in (self._socket, self._events, self.packets, self.resets, self._ended, self._reset):
             each.close()
 
-    async def read_events(self, virtual: Container[bytes]) -> tuple[list[Record], list[Ends], bool]:
-        """Return the connections to these addresses that were established, the client's ends of those that
-        were closed, and whether events were lost. Other tasks run in between."""
+    async def read_events(self, virtual: Container[bytes]) -> tuple[Events, bool]:
+        """Return what happened to the connections to these addresses, and whether events were lost. Other
+        tasks run in between."""
         opened: list[Record] = []
         closed: list[Ends] = []
-        overflows = self._ended.overflows + self._events.overflows
+        abandoned: list[Ends] = []
+        queues = (self._ended, self._reset, self._events)
+        overflows = sum(each.overflows for each in queues)
         # These are read first, so the event of their begin is in the queue already.
         async for datagrams in _read_queue(self._ended, LOG_BATCH_SIZE):
-            closed += nflog.decode_ends(datagrams, reverse=True)
+            closed += nflog.decode_ends(datagrams)
+        async for datagrams in _read_queue(self._reset, LOG_BATCH_SIZE):
+            abandoned += nflog.decode_ends(datagrams, reverse=True)
         async for datagrams in _read_queue(self._events, EVENT_BATCH_SIZE):
             for is_end, state, records in decode_events(datagrams):
                 if not is_end and state in OPEN_STATES:
                     opened += select_destinations(records, virtual)
                 # Others were removed by an operator or ran out of time, and may be used on another node.
                 elif is_end and state != ESTABLISHED:
-                    closed += extract_ends(select_destinations(records, virtual))
-        return opened, closed, self._ended.overflows + self._events.overflows > overflows
+                    abandoned += extract_server_ends(select_destinations(records, virtual))
+        return Events(opened, closed, abandoned), sum(each.overflows for each in queues) > overflows
 
     def read_packets(self) -> set[Ends]:
         """Return the ends of packets that belong to no known connection."""
         return set(nflog.decode_ends(self.packets.read_batch(LOG_BATCH_SIZE)))
 
+    def read_resets(self) -> dict[Ends, int]:
+        """Return the sequence numbers of resets that conntrack has not accepted."""
+        return nflog.decode_sequences(self.resets.read_batch(LOG_BATCH_SIZE))
+
     async def read_all(self) -> AsyncIterator[tuple[list[Record], list[Record]]]:
         """Yield the established connections in batches: those that are used here, and copies. Other tasks run
         in between. Raises KernelError."""
+        self.timeouts = _read_timeouts()
         used: list[Record] = []
         copies: list[Record] = []
         for number, view in enumerate(sessions.entries(), 1):
             record, timeout = _decode(view, OPEN_STATES)
             if record:
-                (used if self._is_used(record, timeout) else copies).append(record)
+                (used if self.timeouts.is_used(record, timeout) else copies).append(record)
             if len(used) + len(copies) == MAX_RECORDS:
                 yield used, copies
                 used, copies = [], []
@@ -107,19 +122,17 @@ class ConnectionTable:
                 await asyncio.sleep(0)
         yield used, copies
 
-    async def read_closed(self, virtual: Container[bytes], limit: int) -> list[Ends]:
-        """Return the ends of closed connections to these addresses that the kernel still has. Other tasks run
-        in between. Raises KernelError."""
-        closed: list[Record] = []
+    async def read_closed(self, virtual: Container[bytes], limit: int) -> dict[Record, int]:
+        """Return the closed connections to these addresses that the kernel still has, with their timeouts.
+        Other tasks run in between. Raises KernelError."""
+        closed: dict[Record, int] = {}
         for number, view in enumerate(sessions.entries(), 1):
-            if len(closed) < limit and (record := _decode(view, CLOSED_STATES)[0]):
-                closed += select_destinations([record], virtual)
+            record, timeout = _decode(view, CLOSED_STATES)
+            if record and len(closed) < limit and select_destinations([record], virtual):
+                closed[record] = timeout
             if not number % ENTRY_BATCH_SIZE:
                 await asyncio.sleep(0)
-        return extract_ends(closed)
-
-    def _is_used(self, record: Record, timeout: int) -> bool:
-        return timeout > self.copy_time if record[0] == Protocol.TCP else timeout <= MAX_UDP_TIME
+        return closed
 
     def find(self, size: int, ends: bytes) -> dict[Record, int]:
         """Return the connections to which packets with these ends belong, with their timeouts. Raises
@@ -130,21 +143,19 @@ class ConnectionTable:
         )
         return {record: timeout for record, timeout in entries if record}
 
-    def add(self, size: int, records: bytes) -> int:
-        """Add copies, and return how many are new. Those that were there live longer now. Raises ValueError,
-        KeyError if the records are malformed."""
-        length = RECORDS[size].size
-        answers = self._request(partial(changes.create, size=size, timeout=self.copy_time), records, length)
+    def create(self, size: int, records: bytes) -> tuple[int, list[Record], int]:
+        """Create copies. Return their number, the connections whose ends are taken, and how many others the
+        kernel has refused. Raises ValueError, KeyError if the records are malformed."""
+        length, timeout = RECORDS[size].size, self.timeouts.copy
+        answers = self._request(partial(changes.create, size=size, timeout=timeout), records, length)
         errors = {i: outcome(message).errno for i, message in answers}
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
-        if known := [records[i * length : (i + 1) * length] for i in errors if errors[i] == errno.EEXIST]:
-            self.refused += len(known) - self._prolong(size, known)
-        self.refused += len(errors) - len(known)
+        taken = [records[i * length : (i + 1) * length] for i in errors if errors[i] == errno.EEXIST]
         for number in set(errors.values()) - {errno.EEXIST}:
             hint = "; raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else ""
             log.warn_ratelimited(f"Session replication: cannot keep copies: {os.strerror(number)}{hint}")
-        return len(records) // length - len(errors)
+        return len(records) // length - len(errors), taken, len(errors) - len(taken)
 
     def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
         """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
@@ -158,7 +169,7 @@ class ConnectionTable:
         )
 
     def expect_offsets(self, size: int, body: bytes) -> None:
-        """Keep a result of `read_offsets` for `add`. Raises struct.error, KeyError if it is malformed."""
+        """Keep a result of `read_offsets` for `create`. Raises struct.error, KeyError if it is malformed."""
         if len(self._offsets) > MAX_EXPECTED:
             self._offsets.clear()
         length = ENDS_RECORDS[size].size
@@ -168,36 +179,21 @@ class ConnectionTable:
     def _assign_offsets(self, size: int, records: Sequence[Record], refused: Container[int]) -> None:
         """An entry that was there before may be another connection, and keeps its offsets."""
         for index, ends in enumerate(extract_ends(records)):
-            if (offsets := self._offsets.pop(ends, None)) and index not in refused:
+            if index not in refused and (offsets := self._offsets.pop(ends, None)):
                 self._socket.send(conntrack_offsets.assign(ends, offsets, size, self._socket.reserve(1)))
         self._socket.drain()
 
-    def _prolong(self, size: int, records: Sequence[Record]) -> int:
-        """Prolong the copies of these connections, and return how many of the connections are in the table.
-        The addresses and ports of the others are taken."""
-        entries = self.find(size, b"".join(extract_ends(records)))
-        timeouts = {record[:-1]: timeout for record, timeout in entries.items()}  # in any state
-        present = [record for record in records if record[:-1] in timeouts]
-        # A connection that is used here has a longer timeout, and keeps it.
-        copies = b"".join(record for record in present if timeouts[record[:-1]] < self.copy_time)
-        prolong = partial(changes.prolong, size=size, timeout=self.copy_time)
-        for _ in self._request(prolong, copies, RECORDS[size].size):
-            pass
-        return len(present)
+    def prolong(self, size: int, records: bytes) -> None:
+        """Give these copies their full time again."""
+        prolong = partial(changes.prolong, size=size, timeout=self.timeouts.copy)
+        for _ in self._request(prolong, records, RECORDS[size].size):
+            pass  # an entry that has ended meanwhile
 
     def delete(self, size: int, ends: bytes) -> None:
         """Delete the connections to which packets with these ends belong. Raises ValueError, KeyError if the
         ends are malformed."""
         for _ in self._request(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size):
             pass  # an entry that has ended already
-
-    def delete_copies(self, size: int, ends: bytes) -> None:
-        """Like `delete`, but a connection that is used here stays: the client may have reused its port."""
-        entries = self.find(size, ends).items()
-        copies = (
-            each for each, timeout in entries if each[-1] in OPEN_STATES and not self._is_used(each, timeout)
-        )
-        self.delete(size, b"".join(extract_ends(copies)))
 
     def _request(self, encode: partial[bytes], records: bytes, length: int) -> Iterator[tuple[int, Message]]:
         """Send a request for each record of this length, and yield each answer with the index of its record.
@@ -211,6 +207,15 @@ class ConnectionTable:
             for message in self._socket.notifications():
                 if message is not None and first <= message.sequence < first + count:
                     yield start // length + message.sequence - first, message
+
+
+def _read_timeouts() -> Timeouts:
+    def read(name: str) -> int:
+        return int(read_setting(f"/proc/sys/net/netfilter/nf_conntrack_{name}"))
+
+    tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in (ESTABLISHED, *CLOSED_STATES)}
+    udp = min(read("udp_timeout_stream"), MAX_UDP_TIME)
+    return Timeouts(sessions.copy_time(), tcp, read("tcp_timeout_unacknowledged"), udp)
 
 
 def _decode(view: memoryview, states: Container[int] = range(256)) -> tuple[Record, int]:

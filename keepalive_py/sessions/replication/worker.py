@@ -14,6 +14,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_de
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.messages import Settings, Status, Stop, join_records
+from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -33,11 +34,12 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     """Follow the main process until it ends or sends Stop."""
     running: asyncio.Task[None] | None = None
     settings: Settings | None = None
+    missed = MissedEnds()
     while isinstance(message := await messages.get(), Settings):
         settings = message
         if running is not None:
             await cancel_and_wait([running])
-        running = asyncio.create_task(replicate(channel, settings), name="session replication")
+        running = asyncio.create_task(replicate(channel, settings, missed), name="session replication")
     if running is not None:
         await cancel_and_wait([running])
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
@@ -48,7 +50,7 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
             log.warning(f"Session replication: cannot delete the connections: {error}")
 
 
-async def replicate(channel: Channel, settings: Settings) -> None:
+async def replicate(channel: Channel, settings: Settings, missed: MissedEnds) -> None:
     """Replicate with these settings until the task is cancelled. An error is logged, and tried again."""
     while True:
         try:
@@ -60,7 +62,7 @@ async def replicate(channel: Channel, settings: Settings) -> None:
                 contextlib.closing(ConnectionTable()) as table,
                 contextlib.closing(NamedTable(rules.NAME)) as kernel,
             ):
-                replicator = Replicator(settings, table)
+                replicator = Replicator(settings, table, missed)
                 generation, written = -1, kernel.listing()
                 try:
                     await replicator.start()
@@ -74,6 +76,7 @@ async def replicate(channel: Channel, settings: Settings) -> None:
                             )
                             await rules.apply(rules.ruleset(settings))
                             written = kernel.listing()
+                            replicator.start_over()
                 finally:
                     await replicator.close()
         except (KeepaliveError, OSError, TimeoutError) as error:

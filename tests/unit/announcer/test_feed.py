@@ -67,11 +67,12 @@ TABLE: dict[str, Any] = {
 
 
 def test_the_table_of_gobgp_is_read() -> None:
-    assert gobgp.parse_table(TABLE, PREFIXES) == {
+    source = RouteSource("kavip", "kadrain", PREFIXES)
+    assert gobgp.parse_table(TABLE, source) == {
         A: (RouteAttributes(), ()),
         B: (RouteAttributes().draining(), ()),
     }
-    assert gobgp.parse_table(None, PREFIXES) == {}
+    assert gobgp.parse_table(None, source) == {}
 
 
 async def test_gobgp_receives_what_differs_from_its_table(monkeypatch: pytest.MonkeyPatch) -> None:

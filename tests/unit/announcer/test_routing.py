@@ -8,14 +8,14 @@ import os
 import socket
 import threading
 import types
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
 
 from keepalive_py.announcer.export_monitor import ExportMonitor, MismatchKind, export_mismatches
 from keepalive_py.announcer.routing import bird, client, exabgp, frr, gobgp
-from keepalive_py.announcer.routing.client import RoutingDaemonError, Session, host_route
+from keepalive_py.announcer.routing.client import RoutingDaemonError, Session, parse_route
 
 GREETING = b"0001 BIRD 2.0.12 ready.\n"
 ANSWERS = {
@@ -80,7 +80,7 @@ async def test_bird_tells_its_sessions_and_what_it_exports(tmp_path: Path) -> No
         Session("up2", ip_address("fe80::1"), False, "Active", frozenset((6,)), ""),
     ]
     exports = await asked.exported(sessions)
-    assert exports == {"up1": frozenset((ip_address("192.0.2.10"),))}
+    assert exports == {"up1": {ip_address("192.0.2.10"), ip_network("10.0.0.0/24")}}
     server.close()
 
 
@@ -153,7 +153,7 @@ def test_frr_tells_its_sessions() -> None:
         Session("10.0.0.5", ip_address("10.0.0.5"), False, "Active", frozenset((4,)), ""),
     ]
     routes = {"advertisedRoutes": {"192.0.2.10/32": {}, "10.0.0.0/8": {}}}
-    assert frr.parse_routes(routes) == {ip_address("192.0.2.10")}
+    assert frr.parse_routes(routes) == {ip_address("192.0.2.10"), ip_network("10.0.0.0/8")}
 
 
 async def vty(path: Path, answers: dict[str, bytes]) -> asyncio.Server:
@@ -232,7 +232,8 @@ def test_gobgp_tells_its_sessions() -> None:
     assert gobgp.parse_sessions([peer]) == [
         Session("10.0.0.1", ip_address("10.0.0.1"), True, "established", frozenset((4,)))
     ]
-    assert gobgp.parse_routes({"192.0.2.10/32": [], "10.0.0.0/8": []}) == {ip_address("192.0.2.10")}
+    routes = gobgp.parse_routes({"192.0.2.10/32": [], "10.0.0.0/8": []})
+    assert routes == {ip_address("192.0.2.10"), ip_network("10.0.0.0/8")}
 
 
 @pytest.mark.parametrize("nonsense", [None, 7, [], {}, "x", [None], {"ipv4Unicast": 3}, {"ipv4Unicast": {}}])
@@ -339,11 +340,11 @@ async def test_an_exabgp_that_does_not_run_is_an_error(tmp_path: Path) -> None:
         await exabgp.Client(str(tmp_path / "exabgp")).sessions()
 
 
-def test_only_host_routes_are_addresses() -> None:
-    assert host_route("192.0.2.1/32") == ip_address("192.0.2.1")
-    assert host_route("2001:db8::1/128") == ip_address("2001:db8::1")
-    assert host_route("192.0.2.0/24") is None
-    assert host_route("nonsense/3") is None
+def test_host_routes_are_addresses() -> None:
+    assert parse_route("192.0.2.1/32") == ip_address("192.0.2.1")
+    assert parse_route("2001:db8::1/128") == ip_address("2001:db8::1")
+    assert parse_route("192.0.2.0/24") == ip_network("192.0.2.0/24")
+    assert parse_route("nonsense/3") is None
 
 
 A, B, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")

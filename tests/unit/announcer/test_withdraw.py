@@ -27,6 +27,9 @@ def taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Address]:
     found: list[Address] = []
 
     class Kernel:
+        def set_down(self, name: str) -> bool:
+            return False
+
         def close(self) -> None:
             pass
 

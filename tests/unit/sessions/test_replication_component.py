@@ -18,7 +18,7 @@ async def test_a_stop_does_not_touch_the_rules_of_another_daemon(
     async def apply(text: str) -> None:
         applied.append(text)
 
-    monkeypatch.setattr(component, "has_interface", lambda: True)
+    monkeypatch.setattr(component, "has_table", lambda name: True)
     monkeypatch.setattr(rules, "apply", apply)
 
     await SessionReplicator(dataplane, StateDirectory("")).close(keep_table=False)

@@ -13,7 +13,6 @@ from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.sessions.replication.messages import HEADER, TIME, VERSION, Kind, Settings, encode
 from keepalive_py.sessions.replication.peer import create_contexts
-from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -31,7 +30,7 @@ async def is_answered(settings, context, version):
         reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=context)
         writer.write(encode(Kind.HELLO, version) + encode(Kind.PING, 0, TIME.pack(0)))
         try:
-            return (await reader.readexactly(HEADER.size))[0] == Kind.PONG
+            return (await reader.readexactly(HEADER.size))[0] == Kind.WELCOME
         finally:
             writer.transport.abort()
     except (OSError, EOFError):
@@ -61,12 +60,3 @@ async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_pat
     for name, is_same in (("certificate", True), ("key", False)):
         (tmp_path / getattr(other, name)).replace(getattr(files, name))
         assert (await component._find_settings(config, block) == first) is is_same
-
-
-def test_missed_ends_are_forgotten_with_their_copies_or_when_the_port_is_reused():
-    missed = MissedEnds(10)
-    missed.add([b"a"], 0)
-    missed.add([b"b", b"c"], 5)
-    missed.discard([b"b1"])
-    missed.add([], 11)
-    assert missed.all() == [b"c"]

@@ -70,6 +70,14 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="announce addresses of this prefix, as in bgp_announcer",
     )
     parser.add_argument(
+        "--local-route",
+        action="append",
+        default=[],
+        type=network,
+        metavar="PREFIX",
+        help="announce this prefix of local addresses while the node takes the servers' answers",
+    )
+    parser.add_argument(
         "--interface",
         default="kavip",
         metavar="NAME",
@@ -106,8 +114,9 @@ def run(args: argparse.Namespace) -> int:
     attributes: dict[Address | None, RouteAttributes] = {}
     for address, value in args.attributes:
         attributes[address] = attributes.get(address, RouteAttributes()).merged(value)
+    prefixes, local = tuple(args.prefix), tuple(args.local_route)
     source = RouteSource(
-        args.interface, args.drain_interface, tuple(args.prefix), tuple(args.prepend), attributes
+        args.interface, args.drain_interface, prefixes, tuple(args.prepend), attributes, local
     )
     feed = feed_class(args.daemon)
     assert feed is not None, "the choices of the parser have a feed"

@@ -13,6 +13,7 @@ from keepalive_py.aliases import fields as aliases
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.dataplane.table_managers import find_managers
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
@@ -45,8 +46,8 @@ def withdraw_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def withdraw(args: argparse.Namespace) -> int:
-    """Remove the addresses, unless a program still balances their traffic: systemd also calls this after a
-    start that was refused because of a running daemon."""
+    """Withdraw addresses and local routes, unless a program still balances their traffic: systemd also calls
+    this after a start that was refused because of a running daemon."""
     if args.after_crash and os.environ.get("SERVICE_RESULT", "success") == "success":
         return 0  # the daemon stopped in order and applied on_stop
     if managers := find_managers():
@@ -54,14 +55,16 @@ def withdraw(args: argparse.Namespace) -> int:
         return 0
     ownership = Ownership(args.state_directory)
     ownership.load()
-    if not ownership.places:
-        print("keepalive-py has no addresses on this node")
-        return 0
     kernel = Rtnetlink()
     try:
         outcome = AddressPlacement[Position](kernel, ownership, {}).place({})
+        took_answers = kernel.set_down(LOCAL_INTERFACE)
     finally:
         kernel.close()
+    if took_answers:
+        print("local routes withdrawn")
+    elif not outcome.moved:
+        print("keepalive-py has no addresses on this node")
     for address in outcome.moved:
         print(f"{address} removed")
     for text in outcome.refused:
@@ -93,6 +96,9 @@ def lines(state: dict[str, Any]) -> Iterator[str]:
     for name, vip in state.get("vips", {}).items():
         reason = f"drained by {vip['drained_by']}: {vip['drain_reason']}" if vip["drained_by"] else vip["why"]
         yield f"{name:<40} {vip['state']:<13} {', '.join(vip['exported_to']) or '-':<24} {reason}"
+    for route in state.get("local_routes", ()):
+        exported = ", ".join(route["exported_to"]) or "-"
+        yield f"{route['prefix']:<40} {route['state']:<13} {exported:<24} local addresses"
     for name, link in state.get("uplinks", {}).items():
         yield f"uplink {name}: {', '.join(filter(None, uplink_details(link)))}"
     for name, session in state.get("sessions", {}).items():
@@ -122,7 +128,7 @@ COMMANDS = (
     ),
     Command(
         "announcer withdraw",
-        "remove all virtual addresses of a daemon that no longer runs",
+        "withdraw the virtual addresses and local routes of a daemon that no longer runs",
         withdraw_arguments,
         withdraw,
     ),

@@ -1,0 +1,97 @@
+"""All that a node announces: its virtual addresses, and the routes that bring it the real servers' answers.
+Pure.
+
+The local routes are announced while the node may open or forward a connection of FULLNAT. They come before
+the first virtual address and go with the last. A drain alone keeps them, because the node still forwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from ipaddress import collapse_addresses, ip_network
+from typing import Any
+
+from keepalive_py.announcer.policy import VISIBLE, VipState
+from keepalive_py.announcer.routing.client import Route, route_of
+from keepalive_py.announcer.vips import Vip
+from keepalive_py.config.blocks.bgp_announcer import Network
+from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.health.eligibility import Tristate
+from keepalive_py.net import Address
+from keepalive_py.plan.desired import local_addresses, slots
+
+
+@dataclass(frozen=True, slots=True)
+class LocalRoutes:
+    """`own` are this node's local addresses, and `ranges` those of all nodes, which take the answers to a
+    dead one. `users` are the addresses of the services of FULLNAT; None is one that is not known."""
+
+    own: tuple[Network, ...] = ()
+    ranges: tuple[Network, ...] = ()
+    users: frozenset[Address | None] = frozenset()
+
+    @property
+    def all(self) -> tuple[Network, ...]:
+        return self.own + self.ranges
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """`takes_answers`: whether the `local` routes are announced."""
+
+    vips: Mapping[Address, VipState] = field(default_factory=dict)
+    local: LocalRoutes = field(default_factory=LocalRoutes)
+    takes_answers: bool = False
+
+    def exports(self, exported: Iterable[Route] = ()) -> dict[Route, bool]:
+        """Return for each route whether the routing daemon should export it. That includes those of
+        `exported` that were local routes of an earlier configuration."""
+        wanted: dict[Route, bool] = {address: state in VISIBLE for address, state in self.vips.items()}
+        wanted |= dict.fromkeys(map(route_of, self.local.all), self.takes_answers)
+        others = (route for route in exported if route not in wanted)
+        return wanted | {
+            route: False for route in others if any(map(ip_network(route).overlaps, self.local.ranges))
+        }
+
+
+def local_routes_of(config: Config, vips: Mapping[Address, Vip]) -> LocalRoutes:
+    """Return none without a `local_range` of session replication."""
+    block = session_replication_of(config.extensions)
+    if block is None or not block.local_ranges:
+        return LocalRoutes()
+    addresses: set[Address] = set()
+    users: set[Address | None] = set()
+    named = {target.key: address for address, vip in vips.items() for target in vip.targets}
+    for vs in config.virtual_servers:
+        if used := local_addresses(vs, config):
+            addresses.update(used)
+            keys = (slot.service.key for slot in slots(vs, config))
+            users.update(key.endpoint.address if key.endpoint else named.get(key) for key in keys)
+    own: list[Network] = []
+    for version in sorted({each.version for each in block.local_ranges}):
+        hosts: list[Any] = [ip_network(address) for address in addresses if address.version == version]
+        own += collapse_addresses(hosts)
+    return LocalRoutes(tuple(own), block.local_ranges, frozenset(users))
+
+
+def decide(
+    vips: Mapping[Address, VipState],
+    fitness: Mapping[Address, Tristate],
+    blocked: Collection[Address],
+    local: LocalRoutes,
+    *,
+    took_answers: bool,
+) -> Announcement:
+    """`fitness`: whether the node could serve each of the `vips`, if it were not drained. Other addresses get
+    here in some other way, and count unless they are `blocked`. What is not known changes nothing."""
+
+    def can_serve(address: Address | None) -> Tristate:
+        if address is None or address not in vips:
+            return Tristate.NO if address in blocked else Tristate.YES
+        return Tristate.YES if vips[address] in VISIBLE else fitness.get(address, Tristate.UNKNOWN)
+
+    answers = set(map(can_serve, local.users))
+    is_kept = took_answers and Tristate.UNKNOWN in answers
+    return Announcement(vips, local, is_kept or Tristate.YES in answers)

@@ -1,0 +1,60 @@
+"""Bring the kernel's table in line with what other members report, as `holdings` decides.
+
+The methods raise ValueError, KeyError or struct.error for a malformed message.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends, extract_server_ends
+from keepalive_py.sessions.replication import holdings
+from keepalive_py.sessions.replication.messages import decode_ends, join_records
+from keepalive_py.sessions.replication.pending import PendingChanges
+from keepalive_py.sessions.replication.table import ConnectionTable
+
+
+class Keeper:
+    """`disputed` are the server's ends of connections that are used here although a member has reported
+    their end. Their copies are gone, and have to be made again."""
+
+    def __init__(self, table: ConnectionTable, pending: PendingChanges, counters: Counter[str]) -> None:
+        self.table = table
+        self.disputed: list[Ends] = []
+        self._pending = pending
+        self._counters = counters
+
+    def add(self, size: int, records: bytes, *, are_new: bool = False) -> tuple[int, int]:
+        """Keep copies. Return how many were created, and how many this node still lacks."""
+        created, taken, refused = self.table.create(size, records)
+        if taken:
+            held = self.table.find(size, b"".join(extract_ends(taken)))
+            strangers = [record for record in taken if record not in held]
+            held |= self.table.find(size, b"".join(extract_server_ends(strangers)))
+            changes = holdings.merge(taken, held, self.table.timeouts, are_new=are_new)
+            self.table.delete(size, b"".join(changes.delete))
+            replaced, _, _ = self.table.create(size, b"".join(changes.create))
+            self.table.prolong(size, b"".join(changes.prolong))
+            created += replaced
+            refused += len(changes.refused) + len(changes.create) - replaced
+        self._counters["refused"] += refused
+        return created, refused
+
+    def find(self, size: int, ends: bytes) -> list[Record]:
+        """Return the connections that a member asks for."""
+        found = list(self.table.find(size, ends))
+        self._pending.share(found)
+        return found
+
+    def forget(self, size: int, ends: bytes) -> None:
+        """Delete the entries to which packets with these ends belong."""
+        self.table.delete(size, ends)
+        if self._pending.has_new:
+            self._pending.drop(decode_ends(size, ends))
+
+    def forget_idle(self, size: int, ends: bytes, age: float) -> None:
+        """Like `forget`, for those that had no packet in the last `age` seconds."""
+        ended, alive = holdings.split_by_use(self.table.find(size, ends), self.table.timeouts, age)
+        for _, body in join_records(extract_server_ends(ended)):
+            self.forget(size, body)
+        self.disputed += extract_server_ends(alive)

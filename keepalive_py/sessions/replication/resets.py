@@ -1,0 +1,23 @@
+"""Resets of unknown connections. Nobody repeats a reset, so this node does when it has the connection."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from ipaddress import ip_address
+
+from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, SIZES, Ends
+from keepalive_py.net import Endpoint
+from keepalive_py.wire import probes
+from keepalive_py.wire.tcp import RST
+
+
+def send_resets(resets: Iterable[tuple[Ends, int]]) -> None:
+    """Send a reset with each of these ends and sequence numbers. Raises OSError."""
+    for ends, sequence in resets:
+        _, source, source_port, target, target_port = ENDS_RECORDS[SIZES[len(ends)]].unpack(ends)
+        sender = Endpoint(ip_address(source), source_port)
+        receiver = Endpoint(ip_address(target), target_port)
+        with socket.socket(sender.family, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw:
+            packet = probes.segment(sender, receiver, sequence, RST)
+            raw.sendto(packet, socket.MSG_DONTWAIT, (str(receiver.address), 0))
