@@ -50,7 +50,8 @@ def rows(reply: Row) -> Iterator[Row]:
 
 def cells(row: Row) -> Sequence[Cell]:
     down, generation = row.get("down_count", 0), row.get("generation")
-    configuration = str(row.get("digest", "-"))
+    shared = row.get("version_running")  # the digest includes the settings of each node
+    configuration = f"shared version {shared}" if shared else str(row.get("digest", "-"))
     return (
         row["name"],
         str(row.get("version", "-")),
@@ -96,7 +97,9 @@ def version_remarks(reply: Row) -> Iterator[str]:
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
-    obstacle = client.get("/v1/cluster").get("stop_obstacle", "")
+    obstacle = client.get("/v1/cluster").get("stop_obstacle")
+    if obstacle is None and (replication := client.get("/v1/status").get("session_replication")):
+        obstacle = "" if replication["can_stop"] else "no other node has copies of all its connections"
     if obstacle:
         print(f"keepalive-ctl: this node should not stop now: {obstacle}", file=sys.stderr)
     return EXIT_MUST_STAY if obstacle else 0

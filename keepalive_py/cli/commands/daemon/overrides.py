@@ -78,7 +78,7 @@ def drain_arguments(parser: argparse.ArgumentParser) -> None:
         type=duration,
         default=0.0,
         metavar="TIME",
-        help="wait up to TIME for its connections to end",
+        help="wait up to TIME until a server's connections have ended, or addresses are withdrawn",
     )
     parser.add_argument(
         "--lock-timeout",

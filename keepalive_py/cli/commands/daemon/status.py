@@ -153,10 +153,10 @@ def announcer_state(announcer: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
-    """Say who has the copies of this node's connections, so that it may be stopped."""
+    """Say who has the copies of this node's connections. Whether it may stop depends on more."""
     if replication["can_stop"]:
         count = pluralize(replication["connections"], "connection")
-        yield paint("green", f"{count} copied to {replication['buddy']}, this node may stop")
+        yield paint("green", f"{count} copied to {replication['buddy']}")
     else:
         yield paint("red", "not copied to another node yet")
     yield f"{pluralize(replication['copies_held'], 'connection')} kept for other nodes"
