@@ -1,4 +1,4 @@
-"""The unit in examples/ and the one that the template makes restrict the daemon alike."""
+"""The unit in examples/ is made from the template, and all units restrict their programs."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from pathlib import Path
 
 import pytest
 
+from keepalive_py.sources.template import rendered
+
 ROOT = Path(__file__).resolve().parents[3]
 UNITS = sorted((ROOT / "examples" / "systemd").glob("*.service"))
 TEMPLATE = ROOT / "templates" / "keepalive-py.service.j2"
-BEGIN, END = "# What the daemon and its scripts may do", "[Install]"
 
 
-def restrictions(path: Path) -> str:
-    return path.read_text().split(BEGIN)[1].split(END)[0]
-
-
-def test_the_template_has_the_restrictions_of_the_example() -> None:
-    assert restrictions(TEMPLATE) == restrictions(ROOT / "examples" / "systemd" / "keepalive-py.service")
+def test_the_shipped_unit_is_the_template_without_values() -> None:
+    """`keepalive-ctl config render -t templates/keepalive-py.service.j2` prints it."""
+    assert (
+        rendered(str(TEMPLATE), None, "").text == (ROOT / "examples/systemd/keepalive-py.service").read_text()
+    )
 
 
 @pytest.mark.parametrize("path", [*UNITS, TEMPLATE], ids=lambda path: path.name)
