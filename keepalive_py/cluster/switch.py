@@ -102,11 +102,12 @@ class FileSwitch:
 
 
 def replace_content(path: str, content: bytes) -> None:
-    """Write the file unless it is the same already. It keeps its mode and owner. Raises OSError."""
+    """Write the file unless it is the same already. It keeps its mode and owner, and a link to it stays.
+    Raises OSError."""
     mode, owner = NEW_FILE_MODE, None
     with contextlib.suppress(FileNotFoundError):
         status = os.stat(path)
         mode, owner = stat.S_IMODE(status.st_mode), (status.st_uid, status.st_gid)
         if content_of(path) == content:
             return
-    write_atomic(path, content, mode=mode, owner=owner, durable=True)
+    write_atomic(os.path.realpath(path), content, mode=mode, owner=owner, durable=True)

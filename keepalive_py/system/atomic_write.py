@@ -161,9 +161,9 @@ def write_atomic(
             with os.fdopen(descriptor, "wb") as stream:
                 stream.write(content)
                 stream.flush()
+                os.fchmod(descriptor, mode)  # first: on the file of another user it needs CAP_FOWNER
                 if owner is not None:
                     os.fchown(descriptor, *owner)
-                os.fchmod(descriptor, mode)  # after fchown, which clears the setuid bits (chown(2))
                 if durable:
                     os.fsync(descriptor)
                 # Before the close, whose event some readers await under this name (inotify(7)).
