@@ -5,7 +5,7 @@
 | `interface` | the interface of all dataplanes: read the table, apply steps, count, flush |
 | `ipvs`, `ipvs_socket` | IPVS, over generic netlink |
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
-| `fwmark` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
+| `fwmark`, `fwmark_table` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
 | `access` | lists of clients that are admitted or barred |
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
@@ -42,7 +42,7 @@ from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
-from keepalive_py.kernel.nft_socket import has_table
+from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.system import entropy
 from keepalive_py.system.log import NO_RESOURCES

@@ -17,7 +17,7 @@ from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nft_objects import TableCodec
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.namespaces import run_in, thread_net
-from keepalive_py.kernel.nft_socket import has_table
+from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.plan.table import ServiceKey

@@ -9,33 +9,25 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from ipaddress import ip_address
-from itertools import islice, pairwise
+from itertools import islice
 from typing import Final
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies
-from keepalive_py.diagnosis.firewall import NEW, Drop, Hook, Packet
+from keepalive_py.diagnosis.firewall import NEW, Drop, Hook, Packet, chains_at
 from keepalive_py.diagnosis.node_checks import DNAT_PRIORITY, NodeChecks, dropped_from_outside
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nft_rules import (
-    BaseChain,
-    Change,
-    Rule,
-    change_of,
-    decode_verdict,
-    number_in,
-    rule_name,
-)
-from keepalive_py.kernel.codecs.nftables import LENGTH, NFPROTO, attributes, text_of
+from keepalive_py.kernel.codecs import nft_rules
+from keepalive_py.kernel.codecs.nft_expressions import SOURCE
+from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, change_of, rule_name, sets_value
+from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.net import Address, Family
 from keepalive_py.problem import Problem, Severity
 
 # Addresses for documentation (RFC 5737, 3849), which stand for those that no rule names.
 STRANGER: Final = {Family.INET: ip_address("203.0.113.251"), Family.INET6: ip_address("2001:db8:fb::fb")}
-SOURCE_OFFSET: Final = {Family.INET: 12, Family.INET6: 8}
 MAX_CLIENTS, MAX_OF_A_SET = 16, 4  # that are tried
-PORT_REGISTER: Final = 5  # attribute of the expression `nat`
 
 
 class Differences:
@@ -58,38 +50,21 @@ class Differences:
     def _rules_at(self, hook: Hook, family: Family) -> list[tuple[BaseChain, str, Rule]]:
         """Return the rules that a packet can reach, each with its base chain and its own."""
         if (hook, family) not in self._rules:
-            ruleset, found = self._checks.ruleset, []
-            for base in ruleset.base_chains():
-                chains = (
-                    [base.name] if base.hook == hook and base.table.family in (1, NFPROTO[family]) else []
-                )
-                for chain in chains:  # it grows
-                    for rule in ruleset.rules(base.table, chain):
-                        found.append((base, chain, rule))
-                        jumps = (
-                            decode_verdict(of[2]) for name, of in rule.expressions if name == "immediate"
-                        )
-                        chains += [each.chain for each in jumps if each and each.chain not in ("", *chains)]
-            self._rules[hook, family] = found
+            bases = chains_at(ruleset := self._checks.ruleset, hook, Packet(family=family))
+            self._rules[hook, family] = [(base, *each) for base in bases for each in ruleset.reached(base)]
         return self._rules[hook, family]
 
     def _named_clients(self, family: Family) -> Iterator[Address]:
         """Yield an address for each test of the source address at `input`."""
         for base, _, rule in self._rules_at(Hook.INPUT, family):
-            values: list[bytes] = []
-            unmasked = [each for each in rule.expressions if each[0] != "bitwise"]
-            for (load, source), (test, fields) in pairwise(unmasked):
-                if (load, number_in(source, 2), number_in(source, 3)) != (
-                    "payload",
-                    1,
-                    SOURCE_OFFSET[family],
+            for test in nft_rules.tests_of(SOURCE[family], rule):
+                found = self._checks.ruleset.set(base.table, test) if isinstance(test, str) else None
+                for each in (
+                    [test]
+                    if isinstance(test, bytes)
+                    else islice(found.elements if found else (), MAX_OF_A_SET)
                 ):
-                    continue
-                if test in ("cmp", "range"):
-                    values.append(dict(attributes(fields[3]))[1])
-                elif test == "lookup" and (found := self._checks.ruleset.set(base.table, text_of(fields[1]))):
-                    values += islice(found.elements, MAX_OF_A_SET)
-            yield from (ip_address(each.ljust(LENGTH[family], b"\0")[: LENGTH[family]]) for each in values)
+                    yield ip_address(each.ljust(LENGTH[family], b"\0")[: LENGTH[family]])
 
     def _bypass(self, service: Service) -> Iterator[Problem]:
         """Find a client that `input` bars and nothing else does. A firewall that closes all unknown ports to
@@ -135,10 +110,8 @@ class Differences:
         assert end is not None
         for base, chain, rule in self._rules_at(Hook.PREROUTING, end.family):
             if base.is_nat and change_of(rule) is Change.DNAT:
-                values = _constants(rule)
-                keeps_port = any(name == "nat" and PORT_REGISTER not in of for name, of in rule.expressions)
-                is_port = keeps_port or not end.port or any(end.port.to_bytes(2) in each for each in values)
-                if is_port and any(end.address.packed in each for each in values):
+                is_port = nft_rules.keeps_port(rule) or not end.port or sets_value(rule, end.port.to_bytes(2))
+                if is_port and sets_value(rule, end.address.packed):
                     yield Problem(
                         "translated_to_service",
                         "packets that a rule translates to the service are not balanced",
@@ -152,8 +125,7 @@ class Differences:
         for hook in (Hook.PREROUTING, Hook.INPUT):
             for base, chain, rule in self._rules_at(hook, service.key.family):
                 is_late = hook is Hook.INPUT or (base.priority > DNAT_PRIORITY and not base.is_nat)
-                values = _constants(rule)
-                if is_late and change_of(rule) is Change.MARK and any(wanted in each for each in values):
+                if is_late and change_of(rule) is Change.MARK and sets_value(rule, wanted):
                     yield Problem(
                         "mark_too_late",
                         "a rule sets the mark after the nftables dataplane has looked for it",
@@ -161,9 +133,3 @@ class Differences:
                         rule_name(base.table, chain, rule.handle),
                         "put the rule in a chain with `type filter hook prerouting priority -150`",
                     )
-
-
-def _constants(rule: Rule) -> list[bytes]:
-    """Return the encoded values that a rule sets: by `immediate`, or as options of a target of iptables."""
-    places = {"immediate": 2, "target": 3}
-    return [fields.get(places[name], b"") for name, fields in rule.expressions if name in places]

@@ -3,48 +3,42 @@
 A rule whose match depends on something unknown, such as the client's address or a rate, is followed both
 ways. A packet counts as dropped only if every way drops it.
 
-Standards: linux/netfilter/nf_tables.h; xt_tcpudp.h, xt_multiport.h and xt_conntrack.h for iptables-nft.
+Standard: linux/netfilter/nf_tables.h.
 """
 
 from __future__ import annotations
 
 import enum
 import operator
-import struct
 import sys
 import typing
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.kernel.codecs.nft_rules import (
+from keepalive_py.kernel.codecs import nft_rules
+from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, Set, Table, Verdict, rule_name
+from keepalive_py.kernel.codecs.nftables import (
     ACCEPT,
     BREAK,
     CONTINUE,
     DROP,
     GOTO,
     JUMP,
+    NFPROTO,
     RETURN,
-    BaseChain,
-    Change,
     Fields,
-    Rule,
-    Set,
-    Table,
-    Verdict,
-    change_of,
-    decode_verdict,
     number_in,
-    rule_name,
+    text_of,
+    value_in,
 )
-from keepalive_py.kernel.codecs.nftables import NFPROTO, attributes, text_of
 from keepalive_py.net import Address, Family, Protocol
 
 Bytes = list[int | None]  # None: unknown
 
 INVALID, ESTABLISHED, NEW = 1, 2, 8  # states of conntrack, as bits
-XT_NAT_STATES: Final = 0xC0
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
+AT_MOST, AT_LEAST = 3, 5  # among them
 HARMLESS: Final = frozenset(("counter", "log", "last", "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS"))
 # These may take a packet elsewhere, or change what later rules see.
 DIVERTING: Final = frozenset(
@@ -126,7 +120,7 @@ class Drop(NamedTuple):
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
     """Return what certainly drops a packet at a hook, of the chains with a priority below `before`."""
-    for base in _chains_at(ruleset, hook, packet):
+    for base in chains_at(ruleset, hook, packet):
         if base.priority < before and not base.is_nat:
             ways = _Walk(ruleset, base.table, packet).chain(base.name)
             if not ways.may_accept and (base.policy == DROP or not ways.may_return):
@@ -136,15 +130,15 @@ def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.max
 
 def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[tuple[Change, str]]:
     """Yield the rules at a hook that may change a packet, each with its name."""
-    for base in _chains_at(ruleset, hook, packet):
+    for base in chains_at(ruleset, hook, packet):
         walk = _Walk(ruleset, base.table, packet)
         walk.chain(base.name)
         for chain, rule in walk.matching:
-            if change := change_of(rule):
+            if change := nft_rules.change_of(rule):
                 yield change, rule_name(base.table, chain, rule.handle)
 
 
-def _chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
+def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
     families = (1, NFPROTO[packet.family])
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
@@ -208,72 +202,72 @@ class _Walk:
 
     def _execute(self, name: str, fields: Fields) -> Verdict | bool | None:
         """Return a verdict, or whether the rule goes on; None if that is unknown."""
-        target = text_of(fields.get(1, b"")) if name == "target" else name
+        target = nft_rules.name_of(name, fields)
         if target in ("reject", "REJECT"):
             return Verdict(DROP)
         if target in HARMLESS:
             return True
-        if name in DIVERTING or (name == "payload" and 1 not in fields):
+        if name in DIVERTING or (name == "payload" and "sreg" in fields):
             return Verdict(ACCEPT)
         if name in ("payload", "meta", "ct", "bitwise"):
             self._load(name, fields)
             return True
-        if name == "immediate" and (verdict := decode_verdict(fields[2])):
+        if name == "immediate" and (verdict := nft_rules.decode_verdict(fields["data"])):
             return verdict
         if name == "cmp":
-            return self._compare(fields[1], number_in(fields, 2), _value(fields[3]))
+            return self._compare(fields, number_in(fields, "op"), "data")
         if name == "range":
-            low, high = (self._compare(fields[1], op, _value(fields[at])) for op, at in ((5, 3), (3, 4)))
-            return None if low is None or high is None else (low and high) != bool(number_in(fields, 2))
+            low, high = self._compare(fields, AT_LEAST, "first"), self._compare(fields, AT_MOST, "last")
+            return None if low is None or high is None else (low and high) != bool(number_in(fields, "op"))
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
-            return _match(text_of(fields[1]), number_in(fields, 2), fields[3], self._packet)
+            tests = nft_rules.decode_match(fields)
+            results = [each.passes(getattr(self._packet, each.subject, 0) or None) for each in tests or ()]
+            return False if False in results else None if tests is None or None in results else True
         self._registers = [None] * REGISTER_BYTES
         return None
 
     def _load(self, name: str, fields: Fields) -> None:
         value: Sequence[int | None] | None
-        register = fields.get(2 if name == "bitwise" else 1)
+        register = fields.get("dreg")
         if register is None:  # a statement that sets a mark or the like
             return
         if name == "payload":
-            offset, length = number_in(fields, 3), number_in(fields, 4)
-            known = self._headers.get(number_in(fields, 2), [])[offset : offset + length]
+            offset, length = number_in(fields, "offset"), number_in(fields, "len")
+            known = self._headers.get(number_in(fields, "base"), [])[offset : offset + length]
             value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
         elif name == "meta":
-            value = self._packet.meta(number_in(fields, 2))
+            value = self._packet.meta(number_in(fields, "key"))
         elif name == "ct":
-            state = None if number_in(fields, 2) else self._packet.state
+            state = None if number_in(fields, "key") else self._packet.state
             value = None if state is None else state.to_bytes(4, sys.byteorder)
-        elif number_in(fields, 6):  # a shift, or an operation with a second register
+        elif number_in(fields, "op"):  # a shift, or an operation with a second register
             value = None
         else:
-            masks, flips = _value(fields[4]), _value(fields[5])
+            masks, flips = value_in(fields, "mask"), value_in(fields, "xor")
             value = [
                 flip if not mask else None if byte is None else byte & mask ^ flip
-                for byte, mask, flip in zip(self._read(fields[1], len(masks)), masks, flips, strict=False)
+                for byte, mask, flip in zip(self._read(fields, len(masks)), masks, flips, strict=False)
             ]
         start = _offset(register)
         value = [None] * (REGISTER_BYTES - start) if value is None else value
         self._registers[start : start + len(value)] = value
 
-    def _read(self, register: bytes, length: int) -> Bytes:
-        return self._registers[_offset(register) : _offset(register) + length]
+    def _read(self, fields: Fields, length: int) -> Bytes:
+        return self._registers[_offset(fields["sreg"]) :][:length]
 
-    def _compare(self, register: bytes, operation: int, value: bytes) -> bool | None:
-        held = self._read(register, len(value))
+    def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
+        held = self._read(fields, len(value := value_in(fields, operand)))
         known = bytes(byte for byte in held if byte is not None)
         return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
 
     def _look_up(self, fields: Fields) -> Verdict | bool | None:
-        is_verdict_map, is_map = fields.get(3) == bytes(4), 3 in fields
+        is_verdict_map, is_map = fields.get("dreg") == bytes(4), "dreg" in fields
         # A set of blocked clients can be large, and is not read for an unknown address.
-        is_unknown = None in self._read(fields[2], 1) or (is_map and not is_verdict_map)
-        found = None if is_unknown else self._ruleset.set(self._table, text_of(fields[1]))
-        key = bytes(
-            byte for byte in self._read(fields[2], found.key_length if found else 0) if byte is not None
-        )
+        is_unknown = None in self._read(fields, 1) or (is_map and not is_verdict_map)
+        found = None if is_unknown else self._ruleset.set(self._table, text_of(fields["set"]))
+        key = bytes(byte for byte in self._read(fields, found.key_length if found else 0) if byte is not None)
         if found is None or len(key) < found.key_length:
             self._registers = [None] * REGISTER_BYTES
             return Verdict(ACCEPT) if is_verdict_map else None
@@ -283,44 +277,7 @@ class _Walk:
             is_member = key in found.elements
         if is_verdict_map and is_member:
             return found.elements[key]
-        return is_member != bool(number_in(fields, 5) & 1)
-
-
-def _match(name: str, revision: int, info: bytes, packet: Packet) -> bool | None:
-    """Evaluate an extension of iptables."""
-    if name == "comment":
-        return True
-    tests: list[bool | None] = [None]
-    if name in ("tcp", "udp"):
-        ports, inverted = struct.unpack_from("=4H", info), info[11 if name == "tcp" else 8]
-        tests = [
-            _in_ranges(packet.source_port, [(ports[0], ports[1])], inverted & 1),
-            _in_ranges(packet.target_port, [(ports[2], ports[3])], inverted & 2),
-        ]
-        if name == "tcp":
-            flags = packet.tcp_flags
-            tests += [
-                None if flags is None or info[8] else (flags & info[9] == info[10]) != bool(inverted & 4)
-            ]
-    elif (name, revision) == ("multiport", 1) and info[0] < 2:
-        ports = struct.unpack_from("=15H", info, 2)
-        ranges = [(ports[at], ports[at + info[32 + at]]) for at in range(info[1])]
-        tests = [_in_ranges(packet.target_port if info[0] else packet.source_port, ranges, info[47])]
-    elif name == "conntrack" and revision >= 2 and packet.state is not None:
-        matched, inverted, states = struct.unpack_from("=3H", info, 146)
-        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state
-            tests = [bool(states & packet.state) != bool(inverted & 1)]
-    return False if False in tests else None if None in tests else True
-
-
-def _in_ranges(port: int, ranges: Sequence[tuple[int, int]], inverted: int) -> bool | None:
-    if not port and (0, 0xFFFF) not in ranges:
-        return None
-    return any(first <= port <= last for first, last in ranges) != bool(inverted)
-
-
-def _value(data: bytes) -> bytes:
-    return dict(attributes(data))[1]
+        return is_member != bool(number_in(fields, "flags") & 1)
 
 
 def _offset(register: bytes) -> int:

@@ -5,7 +5,7 @@
 | `codecs` | netlink messages as values, for the bulk paths; pure |
 | `netlink` | the netlink socket of the codecs, and the loop that reads its answers |
 | `generic_netlink` | requests to one family of generic netlink, such as IPVS |
-| `nft_socket` | dumps and transactions of nf_tables |
+| `nft_socket`, `nft_table` | dumps and transactions of nf_tables; reading and keeping a table of ours |
 | `nft_ruleset`, `nft_tracer` | the rules of other programs; the way of packets through them |
 | `host_network`, `listeners` | routes, addresses and neighbours without pyroute2; listening sockets |
 | `links` | links, addresses and neighbours through pyroute2, and notifications of their changes |

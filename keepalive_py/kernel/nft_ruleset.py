@@ -8,25 +8,24 @@ from typing import Final
 
 from keepalive_py.kernel.codecs import nftables as wire
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
+from keepalive_py.kernel.codecs.nft_objects import SET_CONCATENATION, SET_INTERVAL, TABLE_DORMANT
 from keepalive_py.kernel.codecs.nft_rules import (
-    ACCEPT,
     BaseChain,
     Change,
-    Fields,
     Rule,
     Set,
     Table,
     Verdict,
     change_of,
-    decode_expressions,
     decode_verdict,
+    jumps_of,
+    offload_of,
 )
+from keepalive_py.kernel.codecs.nftables import Fields, Value, number_in, text_of
 from keepalive_py.kernel.nft_socket import NfTables
 
 FAMILIES: Final = (1, 2, 10)  # inet, ip, ip6
 NFPROTO_ARP: Final = 3
-DORMANT: Final = 1  # flag of a table
-INTERVAL, CONCATENATION = 0x4, 0x80  # flags of a set
 INTERVAL_END: Final = 1  # flag of an element
 FIRST_TRACKING_PRIORITY: Final = -200  # NF_IP_PRI_CONNTRACK
 
@@ -49,17 +48,18 @@ class KernelRuleset(NfTables):
     def _chains_of(self, family: int) -> Iterator[BaseChain]:
         tables = {
             name
-            for fields in self._list(wire.GET_TABLE, family)
-            if not int.from_bytes(fields.get(2, b"")) & DORMANT
-            and not (name := wire.text_of(fields[1])).startswith(wire.TABLE)
+            for fields in self._list(wire.GET_TABLE, wire.TABLE_OF, family)
+            if not number_in(fields, "flags") & TABLE_DORMANT
+            and not (name := text_of(fields["table"])).startswith(wire.TABLE)
         }
-        for fields in self._list(wire.GET_CHAIN, family) if tables else ():
-            if (table := wire.text_of(fields[1])) in tables and 4 in fields:
-                hook = dict(wire.attributes(fields[4]))
+        for fields in self._list(wire.GET_CHAIN, wire.CHAIN, family) if tables else ():
+            if (table := text_of(fields["table"])) in tables and "hook" in fields:
+                hook = wire.HOOK.read(fields["hook"])
                 yield BaseChain(
-                    Table(family, table), wire.text_of(fields[3]), int.from_bytes(hook[1]),
-                    int.from_bytes(hook[2], signed=True),
-                    int.from_bytes(fields[5]) if 5 in fields else ACCEPT, wire.text_of(fields[7]) == "nat",
+                    Table(family, table), text_of(fields["name"]), number_in(hook, "number"),
+                    int.from_bytes(hook["priority"], signed=True),
+                    number_in(fields, "policy") if "policy" in fields else wire.ACCEPT,
+                    text_of(fields["type"]) == "nat",
                 )  # fmt: skip
 
     @cached_property
@@ -70,21 +70,44 @@ class KernelRuleset(NfTables):
 
     def arp_tables(self) -> list[str]:
         """Return the tables that have rules for ARP."""
-        return sorted({wire.text_of(fields[1]) for fields in self._list(wire.GET_RULE, NFPROTO_ARP)})
+        return sorted(
+            {text_of(fields["table"]) for fields in self._list(wire.GET_RULE, wire.RULE, NFPROTO_ARP)}
+        )
 
     @cached_property
     def sets_marks(self) -> bool:
-        rules = (Rule(0, list(decode_expressions(each.get(4, b"")))) for each in self._list(wire.GET_RULE, 0))
-        return Change.MARK in map(change_of, rules)
+        return Change.MARK in (change_of(_rule(each)) for each in self._list(wire.GET_RULE, wire.RULE, 0))
+
+    def flowtables_for_translated(self) -> frozenset[tuple[str, str]]:
+        """Return table and name of the flowtables to which a rule adds connections without excluding those
+        with source NAT."""
+        return frozenset(
+            (table, name)
+            for table in {
+                text_of(each["table"]) for each in self._list(wire.GET_FLOWTABLE, wire.FLOWTABLE, 0)
+            }
+            for fields in self._list(wire.GET_RULE, wire.RULE, 0, table=table)
+            if (name := offload_of(_rule(fields)))
+        )
 
     def rules(self, table: Table, chain: str) -> Sequence[Rule]:
         if (table, chain) not in self._rules:
             self._rules[table, chain] = [
-                Rule(int.from_bytes(fields[3]), list(decode_expressions(fields.get(4, b""))))
-                for fields in self._list(wire.GET_RULE, table.family, table.name, chain)
-                if (wire.text_of(fields[1]), wire.text_of(fields[2])) == (table.name, chain)
+                _rule(fields)
+                for fields in self._list(
+                    wire.GET_RULE, wire.RULE, table.family, table=table.name, chain=chain
+                )
+                if (text_of(fields["table"]), text_of(fields["chain"])) == (table.name, chain)
             ]
         return self._rules[table, chain]
+
+    def reached(self, base: BaseChain) -> Iterator[tuple[str, Rule]]:
+        """Yield the rules that a packet can reach from a base chain, each with its own chain."""
+        chains = [base.name]
+        for chain in chains:  # it grows
+            for rule in self.rules(base.table, chain):
+                yield chain, rule
+                chains += [each for each in jumps_of(rule) if each not in chains]
 
     def set(self, table: Table, name: str) -> Set | None:
         if (table, name) not in self._sets:
@@ -92,24 +115,27 @@ class KernelRuleset(NfTables):
         return self._sets[table, name]
 
     def _read_set(self, table: Table, name: str) -> Set | None:
-        found = self._list(wire.GET_SET, table.family, table.name, name, flags=NLM_F_ACK)
-        flags = int.from_bytes(found[0].get(3, b"")) if found else 0
-        if not found or flags & CONCATENATION:
+        found = self._list(wire.GET_SET, wire.SET, table.family, NLM_F_ACK, table=table.name, name=name)
+        if not found or (flags := number_in(found[0], "flags")) & SET_CONCATENATION:
             return None
         elements: dict[bytes, Verdict | None] = {}
         bounds = []
-        for part in self._list(wire.GET_ELEMENT, table.family, table.name, name):
-            for _, raw in wire.attributes(part.get(3, b"")):
-                fields = dict(wire.attributes(raw))
-                if 1 not in fields or 10 in fields:  # it catches all keys, or a range of concatenations
+        for part in self._list(wire.GET_ELEMENT, wire.ELEMENTS, table.family, table=table.name, set=name):
+            for _, raw in wire.attributes(part.get("elements", b"")):
+                fields = wire.ELEMENT.read(raw)
+                if "key" not in fields or "key_end" in fields:  # it catches all keys, or a range
                     return None
-                key = dict(wire.attributes(fields[1]))[1]
-                is_start = not int.from_bytes(fields.get(3, b"")) & INTERVAL_END
+                key, is_start = wire.value_in(fields, "key"), not number_in(fields, "flags") & INTERVAL_END
                 bounds.append((key, is_start))
                 if is_start:
-                    elements[key] = decode_verdict(fields.get(2, b""))
-        return Set(int.from_bytes(found[0][5]), elements, sorted(bounds) if flags & INTERVAL else ())
+                    elements[key] = decode_verdict(fields.get("data", b""))
+        return Set(number_in(found[0], "key_len"), elements, sorted(bounds) if flags & SET_INTERVAL else ())
 
-    def _list(self, kind: int, family: int, *names: str, flags: int = NLM_F_DUMP) -> list[Fields]:
-        body = b"".join(wire.text(number, name) for number, name in enumerate(names, 1))
-        return [dict(wire.attributes(each)) for each in self._dump(wire.message(kind, flags, body, family))]
+    def _list(
+        self, kind: int, layout: wire.Layout, family: int, flags: int = NLM_F_DUMP, **names: Value
+    ) -> list[Fields]:
+        return list(map(layout.read, self._dump(wire.message(kind, flags, layout(**names), family))))
+
+
+def _rule(fields: Fields) -> Rule:
+    return Rule(number_in(fields, "handle"), list(wire.decode_expressions(fields.get("expressions", b""))))

@@ -1,8 +1,6 @@
 """The socket for nf_tables: dumps, and transactions that the kernel applies completely or not at all.
 
-The messages are those of `kernel.codecs.nftables` and `kernel.codecs.nft_fwmarks`; see
-linux/netfilter/nf_tables.h. The codecs are our own because the set elements of pyroute2 (`NFTSetElem`) have
-no data, which a map needs.
+The codecs are our own because the set elements of pyroute2 (`NFTSetElem`) have no data, which a map needs.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ class NfTables:
     """A socket for nf_tables. `namespace` is as in `kernel.namespaces.run_in`."""
 
     needs = NEEDS
-    name = wire.TABLE
+    name = ""  # of the table, if it serves one
 
     def __init__(self, namespace: str | None = None) -> None:
         """Open the socket. Raises FeatureMissing."""
@@ -44,10 +42,6 @@ class NfTables:
         """Return the number that the kernel raises with each transaction, on whichever table."""
         (body,) = self._dump(wire.message(wire.GET_GENERATION, netlink.NLM_F_ACK, b""))
         return int.from_bytes(dict(wire.attributes(body))[1])
-
-    def exists(self) -> bool:
-        """Return whether the family `inet` has the table `name`. Raises KernelError."""
-        return bool(self._dump(wire.message(wire.GET_TABLE, netlink.NLM_F_ACK, wire.text(1, self.name))))
 
     def _dump(self, request: bytes) -> list[bytes]:
         """Return the answers to a dump, or [] if the table does not exist. Raises KernelError."""
@@ -148,16 +142,6 @@ class NftablesMonitor:
     def _is_foreign(self, message: netlink.Message) -> bool:
         body = bytes(message.payload[netlink.NETFILTER.size :])
         return any(wire.is_ours(body, table.name) for table in self._ours)
-
-
-def has_table(name: str, namespace: str | None = None) -> bool:
-    """Return whether this table exists. It does not where nf_tables is missing or forbidden."""
-    try:
-        with contextlib.closing(NfTables(namespace)) as table:
-            table.name = name
-            return table.exists()
-    except (FeatureMissing, KernelError):
-        return False
 
 
 def _open(namespace: str | None, groups: int = 0) -> NetlinkSocket:

@@ -1,16 +1,18 @@
-"""One nf_tables table of ours, read as the values of `kernel.codecs.nft_objects`. The calls block."""
+"""One nf_tables table of ours, read and kept as the values of `codecs.nft_objects`. The calls block."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import itertools
 from collections.abc import Iterator
 
-from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.errors import KernelError
+from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, attribute
-from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, TableCodec
+from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
+from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
 from keepalive_py.kernel.nft_socket import NfTables
 
 
@@ -48,11 +50,16 @@ class Listing:
 class NamedTable(NfTables):
     """The methods raise KernelError, WireError and OSError."""
 
-    def __init__(self, name: str, namespace: str | None = None) -> None:
+    def __init__(self, name: str, namespace: str | None = None, family: int = nft.NFPROTO_INET) -> None:
         super().__init__(namespace)
         self.name = name
-        self.codec = TableCodec(name)
-        self.owner_flags: int | None = None  # those of `own`
+        self.codec = TableCodec(name, family)
+        self.owner_flags: int | None = None  # of the table, after `own`
+        self._wanted = Objects()
+        self._compared = -1  # the generation in which the table was as wanted
+
+    def exists(self) -> bool:
+        return any(self.describe(nft.GET_TABLE, nft.TABLE_OF))
 
     def remove(self) -> None:
         if self.exists():
@@ -61,84 +68,107 @@ class NamedTable(NfTables):
     def own(self, flags: int = 0) -> bool:
         """Create the table so that only this socket can change it. Return False if the kernel cannot."""
         try:
-            self.transact([self.codec.owned_creation(flags)])
+            self.transact([self.codec.creation(objects.TABLE_OWNER | flags)])
         except KernelError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
             return False
-        self.owner_flags = flags
+        self.owner_flags = objects.TABLE_OWNER | flags
         return True
 
-    def _replacement(self) -> list[bytes]:
-        if self.owner_flags is None:
-            return self.codec.replacement()
-        return [*self.codec.deletion(), self.codec.owned_creation(self.owner_flags)]
-
-    def reconcile_with(self, wanted: Objects) -> None:
-        """Make the table have just these objects. If only elements differ, the sets that packets fill keep
-        theirs."""
-        found = self.listing()
-        frame = Objects(wanted.chains, wanted.sets, {}, wanted.timeouts)
-        if found.has(frame) and found.chains.keys() == wanted.chains.keys():
-            frame.elements = found.sets
-            self.transact(list(self.codec.changes(frame, wanted)))
+    def keep(self, wanted: Objects) -> None:
+        """Make the table have just these objects; without chains, remove it. If only elements differ, the
+        sets that packets fill keep theirs."""
+        self._wanted, self._compared = wanted, -1
+        if wanted.chains:
+            self.repair()
         else:
-            self.transact([*self._replacement(), *self.codec.changes(Objects(), wanted)])
+            self.remove()
+
+    def repair(self) -> bool:
+        """Write again what other programs have changed since `keep`, and return whether there was any. This
+        costs one request while no table changes."""
+        wanted = self._wanted
+        if not wanted.chains or (generation := self.generation()) == self._compared:
+            return False
+        found, old = self.listing(), replace(wanted, elements={})
+        is_whole = found.has(old) and found.chains.keys() == wanted.chains.keys()
+        if is_whole and (not wanted.flowtables or self._flowtables() == wanted.flowtables):
+            old.elements, messages = found.sets, []
+        else:
+            old, messages = Objects(), [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
+        messages += self.codec.changes(old, wanted)
+        self.transact(messages)
+        self._compared = generation + bool(messages)
+        return bool(messages)
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
         """Sets whose names begin with one of `without_elements` are returned as empty."""
-        tables = self.describe(nft.GET_TABLE)
-        found = Listing(any(not int.from_bytes(table[2]) & objects.TABLE_DORMANT for table in tables))
+        tables = self.describe(nft.GET_TABLE, nft.TABLE_OF)
+        found = Listing(any(not number_in(table, "flags") & objects.TABLE_DORMANT for table in tables))
         if not found.is_active:
             return found
-        for chain in self.describe(nft.GET_CHAIN):
-            found.chains[nft.text_of(chain[3])] = []
-            found.is_active &= chain.get(5) != bytes(4)
-        for rule in self.describe(nft.GET_RULE):
-            found.chains.setdefault(nft.text_of(rule[2]), []).append(objects.decode_comment(rule.get(7, b"")))
-        for each in self.describe(nft.GET_SET):
-            name, flags = nft.text_of(each[2]), int.from_bytes(each.get(3, b""))
-            if not flags & nft.SET_ANONYMOUS:
+        for each in self.describe(nft.GET_CHAIN, nft.CHAIN):
+            found.chains[text_of(each["name"])] = []
+            found.is_active &= each.get("policy") != nft.DROP.to_bytes(4)
+        for rule in self.describe(nft.GET_RULE, nft.RULE):
+            found.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))
+        for each in self.describe(nft.GET_SET, nft.SET):
+            name, flags = text_of(each["name"]), number_in(each, "flags")
+            if not flags & objects.SET_ANONYMOUS:
                 is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
                 found.sets[name] = {} if is_skipped else self.elements(name)
         return found
 
-    def describe(self, kind: int) -> Iterator[dict[int, bytes]]:
+    def lookups(self) -> dict[str, list[str]]:
+        """Return for each rule, by chain, the set that it uses or "". By them a table is known whose rules
+        have no digests, as those of keepalived and of earlier releases."""
+        chains = {text_of(each["name"]): list[str]() for each in self.describe(nft.GET_CHAIN, nft.CHAIN)}
+        for rule in self.describe(nft.GET_RULE, nft.RULE):
+            lookup = dict(nft.decode_expressions(rule.get("expressions", b""))).get("lookup", {})
+            chains.setdefault(text_of(rule["chain"]), []).append(text_of(lookup.get("set", b"")))
+        return chains
+
+    def describe(self, kind: int, layout: nft.Layout) -> Iterator[nft.Fields]:
         """Yield the attributes of each object of one kind, such as GET_CHAIN."""
-        for body in self._dump(self.codec.dump(kind)):
-            if nft.is_ours(body, self.name):
-                yield dict(nft.attributes(body))
+        return (
+            layout.read(body) for body in self._dump(self.codec.dump(kind)) if nft.is_ours(body, self.name)
+        )
 
-    def flowtables_for_translated(self) -> set[tuple[str, str]]:
-        """Return table and name of the flowtables, in all tables, to which a rule adds connections without
-        excluding those with source NAT."""
-
-        def dump(kind: int, table: bytes = b"") -> Iterator[dict[int, bytes]]:
-            request = nft.message(kind, NLM_F_DUMP, table and attribute(1, table), family=0)
-            return (dict(nft.attributes(body)) for body in self._dump(request))
-
+    def _flowtables(self) -> dict[str, set[str]]:
         return {
-            (nft.text_of(table), name)
-            for table in {each[1] for each in dump(objects.GET_FLOWTABLE)}
-            for rule in dump(nft.GET_RULE, table=table)
-            if (name := objects.decode_offload(rule.get(4, b"")))
+            text_of(each["name"]): {
+                text_of(name) for _, name in nft.attributes(nft.HOOK.read(each["hook"]).get("device", b""))
+            }
+            for each in self.describe(nft.GET_FLOWTABLE, nft.FLOWTABLE)
         }
 
+    def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
+        return itertools.chain.from_iterable(
+            map(objects.split_elements, self._dump(self.codec.dump(nft.GET_ELEMENT, name)))
+        )
+
     def elements(self, name: str) -> Elements:
-        elements: Elements = {}
-        for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name)):
-            elements.update(objects.decode_elements(body))
-        return elements
+        return {key: objects.decode_content(rest) for key, rest in self._split(name)}
+
+    def ranges(self, name: str) -> Ranges:
+        """The kernel may omit the end of a range with one value."""
+        elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
+        return {(key, value_in(each, "key_end") or key): value_in(each, "data") for key, each in elements}
 
     def expirations(self, name: str) -> Iterator[tuple[bytes, int]]:
         """Yield the elements of a set, each with the milliseconds that it has left."""
-        for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name)):
-            yield from objects.decode_expirations(body)
+        return ((key, number_in(nft.ELEMENT.read(rest), "expiration")) for key, rest in self._split(name))
 
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""
-        return {
-            key: (packets, octets)
-            for body in self._dump(self.codec.dump(nft.GET_ELEMENT, name))
-            for key, packets, octets in objects.decode_counters(body)
-        }
+        return {key: objects.decode_counter(rest) for key, rest in self._split(name)}
+
+
+def has_table(name: str, namespace: str | None = None) -> bool:
+    """Return whether this table exists. It does not where nf_tables is missing or forbidden."""
+    try:
+        with contextlib.closing(NamedTable(name, namespace)) as table:
+            return table.exists()
+    except (FeatureMissing, KernelError):
+        return False

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import nft_trace
-from keepalive_py.kernel.codecs.nft_objects import Objects, TableCodec
+from keepalive_py.kernel.codecs.nft_objects import TABLE_OWNER, Objects, TableCodec
 from keepalive_py.kernel.codecs.nftables import TABLE
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_socket import NfTables
@@ -46,7 +46,7 @@ class Tracer:
             self._events = sockets.enter_context(NetlinkSocket(NETLINK_NETFILTER))
             self._events.set_membership(nft_trace.GROUP, True)
             try:
-                owner.transact([codec.owned_creation()])
+                owner.transact([codec.creation(TABLE_OWNER)])
             except KernelError as error:
                 if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):
                     raise FeatureMissing("tracing", NEEDS) from error

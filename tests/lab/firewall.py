@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 
+from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
-from keepalive_py.kernel.codecs.nft_expressions import translate_destination
 from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Family
@@ -26,18 +26,16 @@ def tables(host) -> set[str]:
 def add_rules(host, hook: Hook, *rules: bytes, table: str = "own") -> None:
     """Replace a table of the operator by one with these rules."""
     with contextlib.closing(NamedTable(table, str(host.path))) as kernel:
-        kernel.reconcile_with(Objects({"rules": Chain(rules, hook)}))
+        kernel.keep(Objects({"rules": Chain(rules, hook)}))
 
 
 def set_mark(mark: int) -> bytes:
-    value = nft.nest(2, nft.attribute(1, mark.to_bytes(4, "little")))
-    load = nft.expression("immediate", nft.number(1, nft.REGISTER), value)
-    return load + nft.expression("meta", nft.number(2, nft.META_MARK), nft.number(3, nft.REGISTER))
+    return rule.set_number(rule.MARK, mark)
 
 
 def translate_to(address: bytes, port: int) -> bytes:
     loads = (
-        nft.expression("immediate", nft.number(1, nft.REGISTER + at), nft.nest(2, nft.attribute(1, value)))
+        nft.expression("immediate", dreg=rule.REGISTER + at, data=nft.DATA(value=value))
         for at, value in enumerate((address, port.to_bytes(2)))
     )
-    return b"".join(loads) + translate_destination(Family.INET, with_port=True)
+    return b"".join(loads) + rule.translate_destination(Family.INET, with_port=True)

@@ -8,8 +8,7 @@ import pytest
 from lab.chain import CHECK, CLIENT, LOCAL, PORT, SERVERS, VIP, VIP2, ask, both, service
 
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, TABLE
-from keepalive_py.kernel.nft_socket import has_table
-from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel.nft_table import NamedTable, has_table
 from keepalive_py.lab.waiting import equal, eventually
 
 versions = pytest.mark.parametrize("version", [4, 6])

@@ -17,7 +17,7 @@ from keepalive_py.dataplane.access.table import TABLE, AccessTables
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.kernel.nft_socket import has_table
+from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey

@@ -61,6 +61,7 @@ class SnatDataplane:
         self._fullnat_services: set[ServiceKey] = set()
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: Callable[[], None] = lambda: None  # for other tables that it may have hit
+        self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
         self._monitor: NftablesMonitor | None = None
         self._lock = asyncio.Lock()
 
@@ -71,9 +72,6 @@ class SnatDataplane:
     def in_kernel(self) -> bool:
         """Return whether `inner` has FULLNAT itself."""
         return False
-
-    def _inner_tables(self) -> Sequence[NfTables]:
-        return ()
 
     @property
     def service_options(self) -> Collection[str]:
@@ -88,7 +86,7 @@ class SnatDataplane:
         if self._on_change is None:
             return
         try:
-            self._monitor = NftablesMonitor(self._namespace, table, *self._inner_tables())
+            self._monitor = NftablesMonitor(self._namespace, table, *self.other_tables)
         except (FeatureMissing, OSError):
             return  # the next reading finds the changes
         asyncio.get_running_loop().add_reader(self._monitor, self._on_notification)
@@ -151,12 +149,7 @@ class SnatDataplane:
         return refusals
 
     def _unwatched(self, steps: int) -> contextlib.AbstractContextManager[None]:
-        if (
-            steps < UNWATCHED_SIZE
-            or self._monitor is None
-            or self._on_change is None
-            or not self._inner_tables()
-        ):
+        if steps < UNWATCHED_SIZE or self._monitor is None or self._on_change is None:
             return contextlib.nullcontext()
         return self._monitor.paused(self._on_change)
 
@@ -240,7 +233,7 @@ class SnatDataplane:
         async with self._lock:
             self._fullnat_services.clear()
             await self._inner.flush()
-            if self._contents.services or self._contents.whole:
+            if self._contents.kinds:
                 self._opened().remove()
                 self._contents = Contents()
             self._sysctls.restore()

@@ -1,19 +1,34 @@
-"""The nf_tables table of FULLNAT on a stock kernel.
+"""The nf_tables table of FULLNAT on a stock kernel. Every change is one transaction.
 
-Every change is one transaction. No call waits (see `kernel.nft_socket`), and a large table is read in slices.
-The messages are those of `kernel.codecs.nftables`.
+The rules of `inet keepalive_py` do not depend on the number of services. A connection that has just got a
+real server passes `postrouting`, where the original tuple of conntrack still has the address of the service.
+One lookup leads to the chain of its pool:
+
+    map tcp4 { 192.0.2.1 . 80 : jump pool4_9c6af206 }       (udp4, sctp4, …; mark4 for firewall marks)
+    chain pool4_9c6af206 { snat ip to numgen random mod 2 map { 0 : 10.200.0.1, 1 : 10.200.0.3 } }
+
+Each connection gets a random address, so a busy client uses the whole pool. A pool never changes: a service
+that gets other addresses moves to another one.
 """
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import hashlib
+import struct
+from collections.abc import Collection, Iterable, Mapping
+from ipaddress import ip_address
+from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KernelError
-from keepalive_py.kernel.codecs import nftables as wire
-from keepalive_py.kernel.nft_socket import NfTables, TableMissing
-from keepalive_py.net import Address, Family
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import KINDS, Kind, kind_of
+from keepalive_py.kernel.codecs.nft_objects import SLOT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT, TABLE
+from keepalive_py.kernel.nft_socket import TableMissing
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Address, Family, family_of
 from keepalive_py.plan.steps import AddLocalAddress, DeleteLocalAddress
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.switch_interval import TimeSlice
@@ -21,17 +36,20 @@ from keepalive_py.system.switch_interval import TimeSlice
 LocalStep = AddLocalAddress | DeleteLocalAddress
 Pools = dict[ServiceKey, tuple[Address, ...]]
 
-NEEDS = "a kernel with nf_tables and its nat chain (CONFIG_NF_TABLES_INET, CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN)"
+SOURCE, SOURCE_HOOK = "source", Hook("nat", objects.POSTROUTING, 100)
+MAPS: Final = {kind.name: kind for kind in KINDS.values()}
+# A map for services with port 0 is added with the first of them.
+USUAL: Final = frozenset(kind for kind in KINDS.values() if kind.with_port or kind.protocol is None)
+NUMBER: Final = struct.Struct("=I")
 
 
 @dataclass(slots=True)
 class Contents:
-    """The content of the table. `whole`: the table has all our rules."""
+    """The content of the table. `kinds` are those with a map; none if the table lacks any of our rules."""
 
-    whole: bool = False
+    kinds: frozenset[Kind] = frozenset()
     services: dict[ServiceKey, str] = field(default_factory=dict)  # to the name of its pool
     snat_pools: dict[str, tuple[Address, ...]] = field(default_factory=dict)
-    any_port_maps: frozenset[str] = frozenset()
 
     def addresses(self, key: ServiceKey) -> tuple[Address, ...]:
         """Return the local addresses of a service."""
@@ -51,116 +69,120 @@ class Contents:
         return {key: tuple(sorted(pool, key=int)) for key, pool in pools.items()}
 
 
-class SnatTable(NfTables):
-    """Reads and changes the table."""
+class SnatTable(NamedTable):
+    """Reads and changes the table. The methods raise KernelError, WireError and OSError."""
 
-    needs = NEEDS
+    needs = (
+        "a kernel with nf_tables and its nat chain (CONFIG_NF_TABLES_INET, CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN)"
+    )
 
-    # ------------------------------------------------------------ reading
+    def __init__(self, namespace: str | None = None) -> None:
+        super().__init__(TABLE, namespace)
 
     async def read(self) -> Contents:
-        """Read the table. `whole` is False if it is missing or was changed."""
-        contents = Contents()
-        rules = [wire.decode_rule(body) for body in self._dump(wire.dump_rules())]
-        source = [map_used for chain, map_used in rules if chain == wire.SOURCE]
-        contents.any_port_maps = frozenset(wire.ANY_PORT_MAPS.keys() & source)
-        contents.whole = sorted(source) == sorted((*wire.MAPS, *contents.any_port_maps))
-        if not contents.whole:
-            return contents
-        time_slice = TimeSlice()
-        for name in source:
-            for body in self._dump(wire.dump_elements(name)):
-                for element in wire.decode_elements(body):
-                    key = wire.decode_key(name, element.key)
-                    if wire.map_name(key) != name:  # port 0 in a map of ports matches no packet
-                        return Contents()
-                    contents.services[key] = element.chain
+        chains, time_slice = self.lookups(), TimeSlice()
+        maps = chains.pop(SOURCE, [])
+        contents = Contents(frozenset(MAPS[name] for name in maps if name in MAPS))
+        if len(contents.kinds) != len(maps) or not contents.kinds >= USUAL:
+            return Contents()
+        for kind in contents.kinds:
+            for raw, (pool, _) in self.elements(kind.name).items():
+                if kind_of(key := kind.decode(raw)) is not kind:  # port 0 in a map of ports matches no packet
+                    return Contents()
+                contents.services[key] = str(pool)
                 await time_slice.checkpoint()
-        for chain, map_used in rules:
-            if wire.is_pool(chain):
-                contents.snat_pools[chain] = wire.pool_addresses(self._elements(map_used))
+        for name, maps in chains.items():
+            if name.startswith(("pool4_", "pool6_")):
+                contents.snat_pools[name] = pool_addresses(self.elements(maps[0]) if any(maps) else {})
                 await time_slice.checkpoint()
         return contents
 
-    def _elements(self, name: str) -> Iterator[wire.Element]:
-        for body in self._dump(wire.dump_elements(name)):
-            yield from wire.decode_elements(body)
-
-    # ------------------------------------------------------------ changing
-
     async def change(self, before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> Contents:
-        """Assign pools of these addresses to the services in `desired` (none: remove the service), in one
-        transaction.
+        """Assign pools of these addresses to the services in `desired` (none: remove the service).
 
-        Unused pools are removed, and the table with its last service. Other services keep their pools. Raises
-        KernelError.
-        """
-        if not before.whole:
+        Unused pools are removed, and the table with its last service. Other services keep their pools."""
+        if not before.kinds:
             if not any(desired.values()):
                 return before
             before = await self.read()
-        if not before.whole:
-            self._create(wire.rebuild())
-            before = Contents(whole=True)
-        after = Contents(True, dict(before.services), dict(before.snat_pools), before.any_port_maps)
-        self.transact(_encode_changes(after, desired))
+        after, old, new = changed(before, desired)
         if not after.services:
             self.remove()
             return Contents()
+        self._write(old, new)
         return after
 
     async def check(self, pools: Mapping[Family, tuple[Address, ...]]) -> None:
-        """Have the kernel check a table with these pools, without creating it. Raises KernelError."""
-        if not (await self.read()).whole:
-            messages = [message for family, pool in pools.items() for message in wire.new_pool(pool, family)]
-            self._create(wire.rebuild() + messages, commit=False)
+        """Have the kernel check a table with these pools, without creating it."""
+        if not (await self.read()).kinds:
+            desired = {ServiceKey(family, fwmark=1): pool for family, pool in pools.items()}
+            self._write(*changed(Contents(), desired)[1:], commit=False)
 
-    def _create(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
-        """Create the table, which needs nothing that another program could have removed."""
+    def _write(self, old: Objects, new: Objects, *, commit: bool = True) -> None:
         try:
-            self.transact(messages, commit=commit)
+            creation = [] if old.chains else self.codec.replacement()
+            self.transact([*creation, *self.codec.changes(old, new)], commit=commit)
         except TableMissing as error:
+            if old.chains:
+                raise
             raise KernelError("create the nf_tables table", error.errno, f"needs {self.needs}") from None
 
-    def remove(self) -> None:
-        """Remove the table with its content."""
-        with contextlib.suppress(TableMissing):
-            self.transact([wire.delete_table()])
 
-
-def _encode_changes(after: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> list[bytes]:
-    """Encode the transaction, and update `after` to its result."""
-    messages: list[bytes] = []
-    removed: dict[str, list[wire.Element]] = {}
-    added: dict[str, list[wire.Element]] = {}
+def changed(
+    before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]
+) -> tuple[Contents, Objects, Objects]:
+    """Return the contents after a change, and the objects that it concerns before and after it."""
+    kinds = before.kinds.union(USUAL, (kind_of(key) for key in desired if desired[key]))
+    after = Contents(kinds, dict(before.services), dict(before.snat_pools))
+    old, new = _frame(before.kinds) if before.kinds else Objects(), _frame(kinds)
     for key, addresses in desired.items():
-        name = wire.pool_name(addresses, key.family) if addresses else ""
-        old = after.services.get(key, "")
-        if old == name:
-            continue
-        if old:
-            removed.setdefault(wire.map_name(key), []).append(wire.service_element(key, old))
-            del after.services[key]
-        if not name:
-            continue
-        if name not in after.snat_pools:
-            messages += wire.new_pool(addresses, key.family)
-            after.snat_pools[name] = addresses
-        added.setdefault(wire.map_name(key), []).append(wire.service_element(key, name))
-        after.services[key] = name
-    for target, items in removed.items():
-        messages += wire.change_elements(wire.DELETE_ELEMENT, target, items)
-    for target, items in added.items():
-        if target in wire.ANY_PORT_MAPS and target not in after.any_port_maps:
-            messages += wire.new_any_port_map(target)
-            after.any_port_maps |= {target}
-        messages += wire.change_elements(wire.NEW_ELEMENT, target, items)
-    return messages + _drop_unused(after)
-
-
-def _drop_unused(after: Contents) -> list[bytes]:
-    used = set(after.services.values())
-    unused = [name for name in after.snat_pools if name not in used]
-    for name in unused:
+        kind = kind_of(key)
+        if name := after.services.pop(key, ""):
+            old.elements.setdefault(kind.name, {})[kind.encode(key)] = name, ""
+        if addresses:
+            name = after.services[key] = pool_name(addresses)
+            new.elements.setdefault(kind.name, {})[kind.encode(key)] = name, ""
+            if after.snat_pools.get(name) != addresses:
+                if name in after.snat_pools:  # another program has changed its rule
+                    old.chains[name] = Chain(())
+                after.snat_pools[name] = addresses
+                new.add(_pool(name, addresses))
+    for name in after.snat_pools.keys() - after.services.values():
         del after.snat_pools[name]
-    return [wire.delete_pool(name) for name in unused]
+        old.chains[name] = Chain(())
+    return after, old, new
+
+
+def _frame(kinds: Collection[Kind]) -> Objects:
+    # A connection that has an address and a mark of services is known by its address.
+    used = sorted(
+        filter(kinds.__contains__, KINDS.values()), key=lambda kind: (kind not in USUAL, not kind.with_port)
+    )
+    rules = (
+        rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.dispatch(kind.name)
+        for kind in used
+    )
+    maps = {kind.name: Set(kind.in_connection, has_verdicts=True) for kind in used}
+    return Objects({SOURCE: Chain(tuple(rules), SOURCE_HOOK)}, maps)
+
+
+def pool_name(addresses: tuple[Address, ...]) -> str:
+    """The name depends only on the addresses, so a restarted daemon finds the pool again."""
+    digest = hashlib.sha256(b"".join(address.packed for address in addresses)).hexdigest()
+    return f"pool{DIGIT[family_of(addresses[0])]}_{digest[:16]}"
+
+
+def _pool(name: str, addresses: tuple[Address, ...]) -> Objects:
+    family = family_of(addresses[0])
+    choice = rule.next_number(len(addresses), 0, is_random=True) + rule.look_up(name)
+    return Objects(
+        {name: Chain((choice + rule.translate_source(family),))},
+        {name: Set((SLOT,), (rule.SOURCE[family],), flags=objects.SET_ANONYMOUS | objects.SET_CONSTANT)},
+        {name: {NUMBER.pack(slot): (address.packed, "") for slot, address in enumerate(addresses)}},
+    )
+
+
+def pool_addresses(elements: objects.Elements) -> tuple[Address, ...]:
+    """Return the addresses of a pool in the order of their slots, or () if a slot is missing."""
+    slots = [elements.get(NUMBER.pack(slot)) for slot in range(len(elements))]
+    return tuple(ip_address(slot[0]) for slot in slots if slot) if all(slots) else ()

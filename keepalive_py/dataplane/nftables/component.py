@@ -6,26 +6,30 @@ import asyncio
 import contextlib
 import socket
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.flowtable import Flowtable, flowtable_of
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane.nftables import NAME
-from keepalive_py.dataplane.nftables.flowtable import FastPath
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.nftables import FLOW_TABLE, NAME, flowtable
 from keepalive_py.dataplane.nftables.support import REMEDY, substitutions
 from keepalive_py.dataplane.service_ownership import keys_of
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.errors import FeatureMissing, KeepaliveError
+from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.nft_socket import TableMissing
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 
-CHECK_INTERVAL: Final = 10.0  # s between two searches for new interfaces and a deleted flowtable
+CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces and a deleted flowtable
+NEEDS: Final = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
 
 
 class NftablesOptions(Component):
@@ -40,6 +44,7 @@ class NftablesOptions(Component):
         self._of_config: list[Problem] = []
         self._problems: list[Problem] = []
         self._task: asyncio.Task[None] | None = None
+        self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
 
     async def configure(self, config: Config) -> None:
         await self._end_task()
@@ -53,15 +58,15 @@ class NftablesOptions(Component):
         if block is not None and session_replication_of(config.extensions) is not None:
             self._of_config.append(_unused("session_replication must see each packet", "remove one of them"))
             block = None
-        services = [] if block is None else keys_of(config)
-        await self._update(block, services)
+        rules = flowtable.table(keys_of(config)) if block and config.virtual_servers else Objects()
+        await self._update(block, rules)
         if block is not None:
-            self._task = asyncio.get_running_loop().create_task(self._keep(block, services), name=self.name)
+            self._task = asyncio.get_running_loop().create_task(self._keep(block, rules), name=self.name)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._end_task()
         if not keep_table:
-            await self._update(None, ())
+            await self._update(None, Objects())
 
     def problems(self) -> list[Problem]:
         return self._problems
@@ -71,17 +76,19 @@ class NftablesOptions(Component):
         if task is not None:
             await cancel_and_wait([task])
 
-    async def _keep(self, block: Flowtable, services: Sequence[ServiceKey]) -> None:
+    async def _keep(self, block: Flowtable, rules: Objects) -> None:
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             with log.guard(self.name):
-                await self._update(block, services)
+                await self._update(block, rules)
 
-    async def _update(self, block: Flowtable | None, services: Sequence[ServiceKey]) -> None:
+    async def _update(self, block: Flowtable | None, rules: Objects) -> None:
         problems = list(self._of_config)
         try:
             if self._has_balanced:
-                problems += await asyncio.to_thread(run_in, self._namespace, lambda: _write(block, services))
+                problems += await asyncio.to_thread(
+                    run_in, self._namespace, lambda: self._write(block, rules)
+                )
         except (KeepaliveError, OSError) as error:
             problems.append(_unused(str(error), "remove the block `flowtable`"))
         for problem in problems:
@@ -89,18 +96,23 @@ class NftablesOptions(Component):
                 log.warning(f"{problem}: {problem.remedy}")
         self._problems = problems
 
-
-def _write(block: Flowtable | None, services: Sequence[ServiceKey]) -> list[Problem]:
-    present = {name for _, name in socket.if_nameindex()}
-    wanted = set() if block is None else set(block.interfaces) or present - {"lo"}
-    with contextlib.closing(FastPath()) as table:
-        if services and wanted & present:
-            table.reconcile(services, wanted & present)
-        else:
-            table.remove()
-    return [
-        _unused("there is no such interface", "correct its name", name) for name in sorted(wanted - present)
-    ]
+    def _write(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
+        present = {name for _, name in socket.if_nameindex()}
+        named = set() if block is None else set(block.interfaces) or present - {"lo"}
+        wanted = (
+            replace(rules, flowtables={flowtable.NAME: named & present}) if named & present else Objects()
+        )
+        with contextlib.closing(NamedTable(FLOW_TABLE)) as table:
+            if (state := (wanted, table.generation())) != self._written:
+                try:
+                    table.keep(wanted)
+                except TableMissing:
+                    raise FeatureMissing("the flowtable", NEEDS) from None
+                self._written = state
+        return [
+            _unused("there is no such interface", "correct its name", name)
+            for name in sorted(named - present)
+        ]
 
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:

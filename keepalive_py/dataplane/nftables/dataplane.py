@@ -23,7 +23,6 @@ from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.nft_socket import NfTables
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Protocol
 from keepalive_py.plan.diff import diff
@@ -58,9 +57,7 @@ class NftablesDataplane(SnatDataplane):
     def watch(self, changed: Callable[[], None]) -> None:
         super().watch(changed)
         self._nat.watch(changed)
-
-    def _inner_tables(self) -> Sequence[NfTables]:
-        return [self._nat.table]
+        self.other_tables.append(self._nat.table)
 
 
 class DestinationNat:

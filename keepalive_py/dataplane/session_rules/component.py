@@ -17,7 +17,7 @@ from keepalive_py.dataplane.session_rules import TABLES
 from keepalive_py.dataplane.session_rules.writer import RuleWriter, remove_orphaned_guard
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.nft_socket import has_table
+from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
 from keepalive_py.system import log

@@ -15,7 +15,6 @@ ACK is tested before the firewall: its cookie shows that the SYN was accepted.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable
 from typing import Final
 
@@ -49,7 +48,7 @@ def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool
         choices.append(is_ours + rule.jump(_add_choice(built, kind, settings.syn_proxy_rate)))
     built.chains["choose"] = Chain(tuple(choices), Hook("filter", objects.PREROUTING, CHOOSE))
 
-    is_marked = rule.load(rule.CONNECTION_MARK) + rule.compare(struct.pack("=I", PROXIED))
+    is_marked = rule.has_number(rule.CONNECTION_MARK, PROXIED)
     sizes = {Family.INET: settings.syn_proxy_mss, Family.INET6: settings.syn_proxy_mss - IPV6_OVERHEAD}
     built.chains["proxy"] = Chain(
         tuple(
@@ -94,7 +93,7 @@ def _add_choice(built: Objects, kind: Kind, rate: int) -> str:
     built.sets[rates] = Set(kind.in_packet, flags=SET_DYNAMIC)
     built.sets[flooded] = built.sets[overflowed] = Set(kind.in_packet, flags=SET_DYNAMIC | SET_TIMEOUT)
     built.sets[waiting] = Set(rule.ENDS[kind.family], flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_WAITING)
-    tcp, mark = rule.only(kind.family, Protocol.TCP), rule.set_connection_mark(PROXIED)
+    tcp, mark = rule.only(kind.family, Protocol.TCP), rule.set_number(rule.CONNECTION_MARK, PROXIED)
     key, ends = rule.load(*kind.in_packet), rule.load(*rule.ENDS[kind.family])
     is_above = key + rule.exceeds_rate(rates, rate) if rate else b""
     built.chains[f"{chain}_cookie"] = Chain(

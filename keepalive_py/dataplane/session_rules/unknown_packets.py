@@ -31,12 +31,7 @@ def table(addresses: Collection[Address], ranges: Collection[Network] | None) ->
         built.sets[name] = Set((destination,))
         built.elements[name] = {each.packed: MEMBER for each in addresses if family_of(each) is family}
         rules.append(rule.only(family) + rule.load(destination) + rule.is_in(name) + rule.jump("unknown"))
-    for prefix in ranges or ():
-        family = family_of(prefix.network_address)
-        is_inside = rule.mask(prefix.netmask.packed) + rule.compare(prefix.network_address.packed)
-        rules.append(
-            rule.only(family) + rule.load(rule.DESTINATION[family]) + is_inside + rule.jump("unknown")
-        )
+    rules += [rule.goes_to(prefix) + rule.jump("unknown") for prefix in ranges or ()]
     tcp, udp = (rule.of_protocol(protocol) for protocol in (Protocol.TCP, Protocol.UDP))
     answers = [is_new + tcp + rule.RESET]
     if ranges is None:

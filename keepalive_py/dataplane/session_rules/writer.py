@@ -27,6 +27,7 @@ from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nft_objects import TABLE_PERSIST, Objects
 from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
@@ -74,7 +75,7 @@ class RuleWriter:
             if generation != self._generation or self._refusals:
                 for name in TABLES:
                     self._write(name)
-                self._problems = list(self._find_problems(kernel))
+                self._problems = list(self._find_problems())
                 self._generation = generation
             self._read_syn_proxy(kernel)
             return [*self._refusals.values(), *self._problems]
@@ -119,15 +120,16 @@ class RuleWriter:
             self._refusals.pop(name, None)
             if wanted is None:
                 table.remove()
+                table.owner_flags = None
                 return
             try:
                 if table is owner and table.owner_flags is None:
                     _take(table)
-                table.reconcile_with(wanted)
+                table.keep(wanted)
             except (KeepaliveError, OSError) as error:
                 self._refusals[name] = _refusal(name, error)
 
-    def _find_problems(self, kernel: NamedTable) -> Iterator[Problem]:
+    def _find_problems(self) -> Iterator[Problem]:
         assert self._needs is not None
         config, _, needs = self._needs
         if needs.not_proxied:
@@ -140,9 +142,10 @@ class RuleWriter:
                 "remove `syn_proxy`, or change the service",
             )
         if needs.translated and (self._in_ipvs or session_replication_of(config.extensions)):
-            for table, name in sorted(kernel.flowtables_for_translated()):
-                if table != FLOW_TABLE:
-                    yield _flowtable(f"flowtable {name} of the table {table}", in_ipvs=self._in_ipvs)
+            with contextlib.closing(KernelRuleset()) as ruleset:
+                for table, name in sorted(ruleset.flowtables_for_translated()):
+                    if table != FLOW_TABLE:
+                        yield _flowtable(f"flowtable {name} of the table {table}", in_ipvs=self._in_ipvs)
 
     def _read_syn_proxy(self, kernel: NamedTable) -> None:
         assert self._needs is not None

@@ -20,7 +20,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_expressions import Field
 from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Hook, Objects, Set
-from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 BALANCE_PRIORITY: Final = -90  # after the operator's destination NAT, like IPVS
@@ -56,7 +56,9 @@ class Kind:
         )
 
     def encode(self, key: ServiceKey) -> bytes:
-        return nft.encode_key(key)
+        if key.endpoint is None:
+            return struct.pack("=I", key.fwmark)
+        return encode_endpoint(key.endpoint.address, key.endpoint.port)[: self.key_length]
 
     def decode(self, raw: bytes) -> ServiceKey:
         """Raises ValueError, struct.error."""
@@ -80,6 +82,10 @@ def has_port(key: ServiceKey) -> bool:
 
 def kind_of(key: ServiceKey) -> Kind:
     return KINDS[key.family, key.protocol, has_port(key)]
+
+
+def encode_endpoint(address: Address, port: int) -> bytes:
+    return address.packed + struct.pack(">H2x", port)
 
 
 def decode_endpoint(raw: bytes, family: Family) -> Endpoint:

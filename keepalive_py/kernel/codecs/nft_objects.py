@@ -1,4 +1,4 @@
-"""The chains, rules, sets and elements of an nf_tables table of the family `inet`, as values. Pure.
+"""The chains, rules, sets and elements of an nf_tables table, as values. Pure.
 
 `TableCodec.changes` encodes the way from one group of objects to another. The kernel returns a rule in
 another form than it got, so each rule has a digest as its comment, by which it is recognized.
@@ -9,7 +9,6 @@ Standard: linux/netfilter/nf_tables.h. Comments and `typeof` are user data in th
 from __future__ import annotations
 
 import struct
-import sys
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, reduce
@@ -17,45 +16,31 @@ from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.netlink import (
-    ATTRIBUTE,
-    NLM_F_ACK,
-    NLM_F_APPEND,
-    NLM_F_CREATE,
-    NLM_F_DUMP,
-    attribute,
-)
+from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP
 from keepalive_py.kernel.codecs.nft_expressions import (
-    JUMP,
-    MARK,
     OBJECT_TIMEOUTS,
-    STATUS,
-    STATUS_SNAT,
+    TYPE_INTEGER,
     Field,
     length_of,
+    verdict_data,
 )
-from keepalive_py.kernel.codecs.nftables import attributes, nest, number, text, text_of
+from keepalive_py.kernel.codecs.nftables import DATA, ELEMENT, Fields, Nested, Value, list_of, text_of
 
-DELETE_RULE, NEW_OBJECT, NEW_FLOWTABLE, GET_FLOWTABLE = 8, 18, 22, 23
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
-SET_INTERVAL, SET_TIMEOUT, SET_DYNAMIC = 0x4, 0x10, 0x20
-TABLE_DORMANT: Final = 0x1
-TABLE_OWNER: Final = 0x2
-TABLE_PERSIST: Final = 0x4
-TABLE_FLAGS, SET_DESCRIPTION, SET_SIZE = 2, 9, 1  # attributes
-ELEMENT_KEY, ELEMENT_DATA, ELEMENT_FLAGS, ELEMENT_TIMEOUT, ELEMENT_EXPIRATION = range(1, 6)
-SET_NAME, SET_ELEMENTS, LIST_ITEM, DATA_VALUE = 2, 3, 1, 1
+SET_ANONYMOUS, SET_CONSTANT, SET_INTERVAL, SET_MAP = 0x1, 0x2, 0x4, 0x8
+SET_TIMEOUT, SET_DYNAMIC, SET_CONCATENATION = 0x10, 0x20, 0x80
+TABLE_DORMANT, TABLE_OWNER, TABLE_PERSIST = 0x1, 0x2, 0x4
+TYPE_VERDICT: Final = 0xFFFFFF00  # NFT_DATA_VERDICT
+KEY_ORDER, VALUE_ORDER, KEY_TYPEOF, VALUE_TYPEOF = 0, 1, 3, 4  # in the user data of a set
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
-SLOT: Final = Field("numgen", b"", 4, 4)  # the key of a map for `next_number` and `hash_of`
-_NESTED_FIRST: Final = 0x8001
-_ELEMENT_HEAD: Final = struct.Struct("=6H")  # of the element, its key, and the value in that
-_VALUE_HEAD: Final = struct.Struct("=4H")
+SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
 
 # What an element has beside its key: the value (bytes), the chain to jump to (str) or b""; and its comment.
 Content = tuple[bytes | str, str]
 Elements = dict[bytes, Content]
+Ranges = dict[tuple[bytes, bytes], bytes]  # of a map with SET_CONCATENATION: values by first and last key
 MEMBER: Final[Content] = (b"", "")
 INTERVAL_END: Final[Content] = (b"", "end")  # of SET_INTERVAL: the first key behind an interval
 
@@ -75,7 +60,7 @@ class Chain(NamedTuple):
 class Set(NamedTuple):
     """A set, a map (`value`), or a map of verdicts. With SET_DYNAMIC, packets add up to `size` elements,
     and the kernel looks for expired ones every `sweep_interval` seconds (0: its default). Another set can
-    have a `capacity`."""
+    have a `capacity`. One with SET_ANONYMOUS never changes, and goes with its rule."""
 
     key: tuple[Field, ...]
     value: tuple[Field, ...] = ()
@@ -84,6 +69,7 @@ class Set(NamedTuple):
     size: int = MAX_DYNAMIC_ELEMENTS
     sweep_interval: int = 0
     capacity: int = 0
+    has_counters: bool = False
 
 
 class Timeouts(NamedTuple):
@@ -95,15 +81,18 @@ class Timeouts(NamedTuple):
 
 @dataclass(slots=True)
 class Objects:
-    """A part of a table, by names. `elements` may be in sets of another part. `timeouts` are never changed
-    or removed."""
+    """A part of a table, by names. `elements` and `ranges` may be in sets of another part. `timeouts` and
+    `flowtables`, which have their interfaces, are never changed or removed."""
 
     chains: dict[str, Chain] = field(default_factory=dict)
     sets: dict[str, Set] = field(default_factory=dict)
     elements: dict[str, Elements] = field(default_factory=dict)
     timeouts: dict[str, Timeouts] = field(default_factory=dict)
+    ranges: dict[str, Ranges] = field(default_factory=dict)
+    flowtables: dict[str, set[str]] = field(default_factory=dict)
 
     def add(self, other: Objects) -> None:
+        """Add the chains, sets, elements and timeouts."""
         self.chains.update(other.chains)
         self.sets.update(other.sets)
         self.timeouts.update(other.timeouts)
@@ -114,95 +103,97 @@ class Objects:
 class TableCodec:
     """Encodes the messages for the table with this name."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self._table = text(1, name)
+    def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
+        self.name, self._family = name, family
+        self._table = nft.TABLE_OF(table=name)
 
     def deletion(self) -> list[bytes]:
         """Encode the removal of the table, whether it exists or not."""
-        return [self._message(nft.NEW_TABLE), self._message(nft.DELETE_TABLE, flags=NLM_F_ACK)]
+        return [self.creation(), self._message(nft.DELETE_TABLE, flags=NLM_F_ACK)]
 
     def replacement(self) -> list[bytes]:
         """Encode an empty table in place of the present one."""
-        return [*self.deletion(), self._message(nft.NEW_TABLE)]
+        return [*self.deletion(), self.creation()]
 
-    def owned_creation(self, flags: int = 0) -> bytes:
-        """Encode a new table that the kernel removes when the sender's socket is closed (Linux 5.13), or
-        with TABLE_PERSIST leaves to the next owner (Linux 6.9)."""
-        return self._message(nft.NEW_TABLE, number(TABLE_FLAGS, TABLE_OWNER | flags))
+    def creation(self, flags: int | None = None) -> bytes:
+        """The kernel removes a table with TABLE_OWNER when the sender's socket is closed (Linux 5.13), or
+        with TABLE_PERSIST leaves it to the next owner (Linux 6.9)."""
+        return self._message(nft.NEW_TABLE, nft.TABLE_OF(flags=flags))
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
         """Encode the difference. A set or a hook does not change while it has the same name."""
         for name, elements in old.elements.items():
             kept = new.elements.get(name, {})
             yield from self.delete_elements(name, [key for key in elements if kept.get(key) != elements[key]])
+        yield from self._ranges(nft.DELETE_ELEMENT, old, new)
         for name, chain in old.chains.items():
             if new.chains.get(name) != chain:
-                yield self._message(DELETE_RULE, text(2, name), NLM_F_ACK)
+                yield self._message(nft.DELETE_RULE, nft.RULE(chain=name), NLM_F_ACK)
         for name in old.sets.keys() - new.sets.keys():
-            yield self._message(nft.DELETE_SET, text(2, name), NLM_F_ACK)
+            yield self._message(nft.DELETE_SET, nft.SET(name=name), NLM_F_ACK)
         for name in old.chains.keys() - new.chains.keys():
-            yield self._message(nft.DELETE_CHAIN, text(3, name), NLM_F_ACK)
+            yield self._message(nft.DELETE_CHAIN, nft.CHAIN(name=name), NLM_F_ACK)
         yield from self._additions(old, new)
+        yield from self._ranges(nft.NEW_ELEMENT, new, old)
 
     def _additions(self, old: Objects, new: Objects) -> Iterator[bytes]:
-        for name, timeouts in new.timeouts.items():
-            if name not in old.timeouts:
-                yield self._message(NEW_OBJECT, text(2, name) + _encode_timeouts(timeouts))
+        later = dict(new.elements)
+        for name in new.timeouts.keys() - old.timeouts.keys():
+            yield self._message(nft.NEW_OBJECT, _encode_timeouts(name, new.timeouts[name]))
+        for name in new.flowtables.keys() - old.flowtables.keys():
+            hook = nft.HOOK(number=0, priority=0, device=list_of(sorted(new.flowtables[name])))
+            yield self._message(nft.NEW_FLOWTABLE, nft.FLOWTABLE(name=name, hook=hook))
         for name, definition in new.sets.items():
             if name not in old.sets:
-                yield self._message(nft.NEW_SET, text(2, name) + _encode_set(definition))
+                yield self._message(nft.NEW_SET, nft.SET(name=name) + _encode_set(definition))
+                if definition.flags & SET_ANONYMOUS:
+                    yield from self.add_elements(name, later.pop(name))
         for name, chain in new.chains.items():
             if name not in old.chains:
-                yield self._message(nft.NEW_CHAIN, text(3, name) + _encode_hook(chain.hook))
+                yield self._message(nft.NEW_CHAIN, nft.CHAIN(name=name) + _encode_hook(chain.hook))
         # Rules come first: for each new rule the kernel checks all elements of its maps.
         for name, chain in new.chains.items():
             for rule in chain.rules if old.chains.get(name) != chain else ():
-                body = text(2, name) + nest(4, rule) + attribute(7, _comment(digest(rule)))
+                body = nft.RULE(chain=name, expressions=Nested(rule), userdata=_comment(digest(rule)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
-        for name, elements in new.elements.items():
+        for name, elements in later.items():
             if known := old.elements.get(name):
                 elements = {key: content for key, content in elements.items() if known.get(key) != content}
             yield from self.add_elements(name, elements)
 
+    def _ranges(self, kind: int, having: Objects, lacking: Objects) -> Iterator[bytes]:
+        for name, ranges in having.ranges.items():
+            items = ranges.items() - lacking.ranges.get(name, {}).items()
+            yield from self._listed(
+                kind, name, [_element(first, value, last) for (first, last), value in items]
+            )
+
     def add_elements(self, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
-        return self._elements(nft.NEW_ELEMENT, CREATE, name, elements)
+        return self._elements(nft.NEW_ELEMENT, name, elements)
 
     def add_expiring(self, name: str, elements: Sequence[tuple[bytes, bytes, int]]) -> Iterator[bytes]:
         """Encode elements of a map: key, value, and the milliseconds that they last."""
-        items = [
-            nest(
-                LIST_ITEM,
-                nest(ELEMENT_KEY, attribute(DATA_VALUE, key)),
-                nest(ELEMENT_DATA, attribute(DATA_VALUE, value)),
-                attribute(ELEMENT_TIMEOUT, left.to_bytes(8)),
-            )
-            for key, value, left in elements
-        ]
-        for start in range(0, len(items), MAX_ELEMENTS):
-            body = text(SET_NAME, name) + nest(SET_ELEMENTS, *items[start : start + MAX_ELEMENTS])
-            yield self._message(nft.NEW_ELEMENT, body)
+        items = [_element(key, value, timeout=left.to_bytes(8)) for key, value, left in elements]
+        return self._listed(nft.NEW_ELEMENT, name, items)
 
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
-        return self._elements(nft.DELETE_ELEMENT, NLM_F_ACK, name, dict.fromkeys(keys, MEMBER))
+        return self._elements(nft.DELETE_ELEMENT, name, dict.fromkeys(keys, MEMBER))
 
-    def _elements(
-        self, kind: int, flags: int, name: str, elements: Mapping[bytes, Content]
-    ) -> Iterator[bytes]:
-        items = list(map(bytes.join, elements, map(_around_key, map(len, elements), elements.values())))
+    def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
+        frames = map(_around_key, map(len, elements), elements.values())
+        return self._listed(kind, name, list(map(bytes.join, elements, frames)))
+
+    def _listed(self, kind: int, name: str, items: Sequence[bytes]) -> Iterator[bytes]:
         for start in range(0, len(items), MAX_ELEMENTS):
-            yield self._message(kind, text(2, name) + nest(3, *items[start : start + MAX_ELEMENTS]), flags)
+            body = nft.ELEMENTS(set=name, elements=Nested(b"".join(items[start : start + MAX_ELEMENTS])))
+            yield self._message(kind, body, CREATE if kind == nft.NEW_ELEMENT else NLM_F_ACK)
 
-    def new_flowtable(self, name: str, interfaces: Iterable[str]) -> bytes:
-        hook = nest(3, number(1, 0), number(2, 0), nest(3, *(text(1, each) for each in interfaces)))
-        return self._message(NEW_FLOWTABLE, text(2, name) + hook)
-
-    def dump(self, kind: int, set_name: str = "") -> bytes:
+    def dump(self, kind: int, set_name: str | None = None) -> bytes:
         """Encode a dump. For tables and chains the kernel also returns those of others."""
-        return self._message(kind, text(2, set_name) if set_name else b"", NLM_F_DUMP)
+        return self._message(kind, nft.ELEMENTS(set=set_name), NLM_F_DUMP)
 
     def _message(self, kind: int, body: bytes = b"", flags: int = CREATE) -> bytes:
-        return nft.message(kind, flags, self._table + body)
+        return nft.message(kind, flags, self._table + body, self._family)
 
 
 def digest(rule: bytes) -> str:
@@ -218,52 +209,56 @@ def _comment(comment: str) -> bytes:
     return b"\0%c%s\0" % (len(comment) + 1, comment.encode())
 
 
+def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -> bytes:
+    data = verdict_data(nft.JUMP, value) if isinstance(value, str) else DATA(value=value) if value else None
+    return list_of(
+        [ELEMENT(key=DATA(value=key), key_end=DATA(value=last) if last else None, data=data, **more)]
+    )
+
+
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Encode an element without its key, whose length is a multiple of four like that of the value."""
+    """Encode an element without its key, whose length is a multiple of four."""
     value, comment = content
-    if isinstance(value, str):
-        rest = nest(2, nest(2, number(1, JUMP), text(2, value)))
-    else:
-        rest = (
-            _VALUE_HEAD.pack(len(value) + 8, _NESTED_FIRST + 1, len(value) + 4, 1) + value if value else b""
-        )
-    if content == INTERVAL_END:
-        rest = number(ELEMENT_FLAGS, 1)
-    elif comment:
-        rest += attribute(6, _comment(comment))
-    whole = _ELEMENT_HEAD.size + length + len(rest)
-    return _ELEMENT_HEAD.pack(whole, _NESTED_FIRST, length + 8, _NESTED_FIRST, length + 4, 1), rest
+    more: dict[str, Value] = {"userdata": _comment(comment)} if comment else {}
+    whole = _element(bytes(length), value, b"", **({"flags": 1} if content == INTERVAL_END else more))
+    start = 3 * ATTRIBUTE.size  # the heads of the element, its key, and the value in that
+    return whole[:start], whole[start + length :]
 
 
 def _encode_hook(hook: Hook | None) -> bytes:
     if hook is None:
         return b""
-    device = text(3, hook.device) if hook.device else b""
-    return nest(4, number(1, hook.number), number(2, hook.priority & 0xFFFFFFFF), device) + text(7, hook.type)
+    place = nft.HOOK(number=hook.number, priority=hook.priority, device=hook.device or None)
+    return nft.CHAIN(hook=place, type=hook.type)
 
 
-def _encode_timeouts(timeouts: Timeouts) -> bytes:
-    seconds = nest(3, *(number(state, value) for state, value in timeouts.seconds))
-    return number(3, OBJECT_TIMEOUTS) + nest(4, attribute(2, bytes([timeouts.protocol])), seconds)
+def _encode_timeouts(name: str, timeouts: Timeouts) -> bytes:
+    seconds = Nested(b"".join(nft.number(state, value) for state, value in timeouts.seconds))
+    data = nft.TIMEOUTS(l4proto=bytes([timeouts.protocol]), data=seconds)
+    return nft.OBJECT(name=name, type=OBJECT_TIMEOUTS, data=data)
 
 
 def _encode_set(definition: Set) -> bytes:
-    key, value, has_verdicts, flags, size, sweep_interval, capacity = definition
-    body = number(3, flags | (nft.SET_MAP if value or has_verdicts else 0))
-    body += number(4, _type_of(key)) + number(5, length_of(key)) + number(10, 1)
-    if has_verdicts:
-        body += number(6, nft.VERDICT)
-    elif value:
-        body += number(6, _type_of(value)) + number(7, length_of(value))
-    if flags & SET_DYNAMIC or capacity:
-        body += nest(SET_DESCRIPTION, number(SET_SIZE, capacity or size))
-    if sweep_interval:
-        body += number(12, sweep_interval * 1000)
-    if key in ((SLOT,), (MARK,)):
-        host_order = _user_data(0, 1)
-        body += attribute(13, host_order + (_slot_typeof(value) if key == (SLOT,) else b""))
-    return body
+    key, value, has_verdicts, flags, size, sweep_interval, capacity, has_counters = definition
+    lengths = (nft.SET_FIELD(len=each.length) for each in key)
+    description = nft.SET_DESCRIPTION(
+        size=capacity or (size if flags & SET_DYNAMIC else None),
+        concat=list_of(lengths) if flags & SET_CONCATENATION else None,
+    )
+    user_data = b"".join(
+        _user_data(kind, 1)  # the order of the host
+        for kind, fields in ((KEY_ORDER, key), (VALUE_ORDER, value))
+        if len(fields) == 1 and fields[0].name in ("meta", "numgen")
+    )
+    user_data += _slot_typeof(value) if key == (SLOT,) and not flags & SET_ANONYMOUS else b""
+    return nft.SET(
+        flags=flags | (SET_MAP if value or has_verdicts else 0), key_type=_type_of(key),
+        key_len=length_of(key), id=1, data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
+        data_len=length_of(value) or None, desc=description or None,
+        gc_interval=sweep_interval * 1000 or None,
+        userdata=user_data or None, expr=nft.EXPRESSION(name="counter") if has_counters else None,
+    )  # fmt: skip
 
 
 def _type_of(fields: tuple[Field, ...]) -> int:
@@ -280,58 +275,35 @@ def _slot_typeof(value: tuple[Field, ...]) -> bytes:
 
     parts = [typeof(payload, *headers[each.length]) for each in value]
     data = parts[0] if len(parts) == 1 else typeof(concatenation, *parts)
-    return _user_data(3, typeof(numgen, 0, 2, 0)) + _user_data(4, data)
+    return _user_data(KEY_TYPEOF, typeof(numgen, 0, 2, 0)) + _user_data(VALUE_TYPEOF, data)
 
 
 # ------------------------------------------------------------------------- replies
 
 
-def decode_comment(user_data: bytes) -> str:
+def decode_comment(fields: Fields) -> str:
+    user_data = fields.get("userdata", b"")
     return text_of(user_data[2 : 2 + user_data[1]]) if len(user_data) > 2 and user_data[0] == 0 else ""
 
 
-def decode_offload(expressions: bytes) -> str:
-    """Return the flowtable to which a rule adds connections; "" if none, or after `ct status & snat == 0`.
-    Raises WireError."""
-    parts = (dict(attributes(raw)) for _, raw in attributes(expressions))
-    steps = [(text_of(each[1]), dict(attributes(each.get(2, b"")))) for each in parts]
-    for (name, load), (_, bitwise), (_, test) in zip(steps, steps[1:], steps[2:], strict=False):
-        bits = int.from_bytes(bitwise.get(4, b"")[4:], sys.byteorder)
-        is_zero = test.get(2) == bytes(4) and test.get(3, b"")[4:] == bytes(4)
-        if name == "ct" and load.get(2) == STATUS.arguments[4:] and bits & STATUS_SNAT and is_zero:
-            return ""
-    return next((text_of(values[1]) for name, values in steps if name == "flow_offload"), "")
-
-
-def _split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the key of each element, which the kernel puts first, and its other attributes."""
-    for _, raw in attributes(dict(attributes(body)).get(3, b"")):
+def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the key of each element, which the kernel puts first, and its other attributes. `body` is a reply
+    to a dump, and starts after the nfgenmsg. Raises WireError."""
+    for _, raw in nft.attributes(nft.ELEMENTS.read(body).get("elements", b"")):
         end = ATTRIBUTE.unpack_from(raw)[0]
         yield raw[8:end], raw[end:]
 
 
-def decode_elements(body: bytes) -> Elements:
-    """Decode a reply to a dump of elements; `body` starts after the nfgenmsg. Raises WireError."""
-    return {key: _decode_content(rest) for key, rest in _split_elements(body)}
-
-
 @lru_cache(maxsize=1024)
-def _decode_content(raw: bytes) -> Content:
-    parts = dict(attributes(raw))
-    data = dict(attributes(parts.get(2, b"")))
-    value = text_of(dict(attributes(data[2])).get(2, b"")) if 2 in data else data.get(1, b"")
-    return value, decode_comment(parts.get(6, b""))
+def decode_content(raw: bytes) -> Content:
+    fields = ELEMENT.read(raw)
+    data = DATA.read(fields.get("data", b""))
+    verdict = nft.VERDICT.read(data.get("verdict", b""))
+    return text_of(verdict.get("chain", b"")) if verdict else data.get("value", b""), decode_comment(fields)
 
 
-def decode_expirations(body: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield the key of each element in a reply, and the milliseconds that it has left. Raises WireError."""
-    for key, rest in _split_elements(body):
-        yield key, int.from_bytes(dict(attributes(rest)).get(ELEMENT_EXPIRATION, b""))
-
-
-def decode_counters(body: bytes) -> Iterator[tuple[bytes, int, int]]:
-    """Yield the key, the packets and the bytes of each element in a reply. Raises WireError."""
-    for key, rest in _split_elements(body):
-        counter = dict(attributes(dict(attributes(rest)).get(7, b"")))
-        values = dict(attributes(counter.get(2, b"")))
-        yield key, int.from_bytes(values.get(2, b"")), int.from_bytes(values.get(1, b""))
+def decode_counter(raw: bytes) -> tuple[int, int]:
+    """Return the packets and bytes of an element."""
+    counter = nft.EXPRESSION.read(ELEMENT.read(raw).get("expr", b""))
+    values = nft.EXPRESSIONS["counter"].read(counter.get("data", b""))
+    return nft.number_in(values, "packets"), nft.number_in(values, "bytes")

@@ -1,21 +1,24 @@
 """The chains, rules and sets that other programs have in nf_tables, as values. Pure.
 
-Standard: linux/netfilter/nf_tables.h; xt_CT.h for iptables-nft.
+Standard: linux/netfilter/nf_tables.h; xt_CT.h, xt_tcpudp.h, xt_multiport.h and xt_conntrack.h for
+iptables-nft.
 """
 
 from __future__ import annotations
 
 import enum
+import struct
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
-from keepalive_py.kernel.codecs.nftables import attributes, text_of
+from keepalive_py.kernel.codecs import nft_expressions as ours
+from keepalive_py.kernel.codecs.nft_expressions import Field
+from keepalive_py.kernel.codecs.nftables import DATA, VERDICT, Fields, number_in, text_of, value_in
 
-Fields = Mapping[int, bytes]
-
-DROP, ACCEPT, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, -1, -2, -3, -4, -5
 FAMILY_NAMES: Final = {1: "inet", 2: "ip", 3: "arp", 5: "netdev", 7: "bridge", 10: "ip6"}
+XT_NAT_STATES: Final = 0xC0
 
 
 class Change(enum.Enum):
@@ -70,19 +73,90 @@ class Set(NamedTuple):
     bounds: Sequence[tuple[bytes, bool]] = ()
 
 
+class Test(NamedTuple):
+    """A value of a packet has to be in one of the ranges, or in none of them."""
+
+    subject: str
+    ranges: Sequence[tuple[int, int]]
+    is_inverted: bool
+    mask: int = 0xFFFF
+
+    def passes(self, value: int | None) -> bool | None:
+        """None is unknown."""
+        if value is None and (0, 0xFFFF) not in self.ranges:
+            return None
+        return (
+            any(first <= (value or 0) & self.mask <= last for first, last in self.ranges) != self.is_inverted
+        )
+
+
+def name_of(name: str, fields: Fields) -> str:
+    """Return the name of an expression, or that of the target of iptables which it wraps."""
+    return text_of(fields.get("name", b"")) if name == "target" else name
+
+
+def is_about(field: Field, name: str, fields: Fields) -> bool:
+    """Return whether an expression loads or stores a field, or the beginning of it."""
+    place = (each for each in field.arguments if each[0] != "len")
+    return name == field.name and all(number_in(fields, key) == value for key, value in place)
+
+
 def change_of(rule: Rule) -> Change | None:
     for name, fields in reversed(rule.expressions):
-        target = text_of(fields.get(1, b"")) if name == "target" else name
+        target = name_of(name, fields)
         if name == "nat":
-            return Change.DNAT if number_in(fields, 1) else Change.SNAT
-        is_zone = name == "ct" and 4 in fields and number_in(fields, 2) == 17
-        if is_zone or (target == "CT" and int.from_bytes(fields[3][:2], sys.byteorder) & 1):
+            return Change.DNAT if number_in(fields, "type") else Change.SNAT
+        is_zone = "sreg" in fields and is_about(ours.ZONE, name, fields)
+        if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & 1):
             return Change.NOTRACK
-        if name in ("payload", "meta") and 1 not in fields:  # without a register to load, it stores
-            return Change.REWRITE if name == "payload" else Change.MARK if number_in(fields, 2) == 3 else None
+        if name in ("payload", "meta") and "sreg" in fields:
+            return (
+                Change.REWRITE
+                if name == "payload"
+                else Change.MARK
+                if is_about(ours.MARK, name, fields)
+                else None
+            )
         if target in CHANGES:
             return CHANGES[target]
     return None
+
+
+def sets_value(rule: Rule, value: bytes) -> bool:
+    """Return whether a rule has the value in an `immediate`, or in the options of a target of iptables."""
+    places = {"immediate": "data", "target": "info"}
+    return any(value in fields.get(places[name], b"") for name, fields in rule.expressions if name in places)
+
+
+def keeps_port(rule: Rule) -> bool:
+    return any(name == "nat" and "reg_proto_min" not in fields for name, fields in rule.expressions)
+
+
+def tests_of(field: Field, rule: Rule) -> Iterator[bytes | str]:
+    """Yield for each test of a field the first value that it names, or the name of its set."""
+    for load, (test, fields) in pairwise(each for each in rule.expressions if each[0] != "bitwise"):
+        if is_about(field, *load) and test in ("cmp", "range", "lookup"):
+            yield (
+                text_of(fields["set"])
+                if test == "lookup"
+                else value_in(fields, "data" if test == "cmp" else "first")
+            )
+
+
+def jumps_of(rule: Rule) -> list[str]:
+    verdicts = (decode_verdict(fields["data"]) for name, fields in rule.expressions if name == "immediate")
+    return [each.chain for each in verdicts if each and each.chain]
+
+
+def offload_of(rule: Rule) -> str:
+    """Return the flowtable to which a rule adds connections; "" if none, or after `ct status & snat == 0`."""
+    steps = rule.expressions
+    for load, (_, bitwise), (_, test) in zip(steps, steps[1:], steps[2:], strict=False):
+        bits = int.from_bytes(value_in(bitwise, "mask"), sys.byteorder)
+        is_zero = test.get("op") == bytes(4) and value_in(test, "data") == bytes(4)
+        if is_about(ours.STATUS, *load) and bits & ours.STATUS_SNAT and is_zero:
+            return ""
+    return next((text_of(fields["flowtable"]) for name, fields in steps if name == "flow_offload"), "")
 
 
 def rule_name(table: Table, chain: str, handle: int) -> str:
@@ -92,17 +166,31 @@ def rule_name(table: Table, chain: str, handle: int) -> str:
 
 
 def decode_verdict(data: bytes) -> Verdict | None:
-    if (raw := dict(attributes(data)).get(2)) is None:
+    if not (fields := VERDICT.read(DATA.read(data).get("verdict", b""))):
         return None
-    fields = dict(attributes(raw))
-    return Verdict(int.from_bytes(fields[1], signed=True), text_of(fields.get(2, b"")))
+    return Verdict(int.from_bytes(fields["code"], signed=True), text_of(fields.get("chain", b"")))
 
 
-def number_in(fields: Fields, kind: int) -> int:
-    return int.from_bytes(fields.get(kind, b""))
-
-
-def decode_expressions(raw: bytes) -> Iterator[tuple[str, Fields]]:
-    for _, expression in attributes(raw):
-        fields = dict(attributes(expression))
-        yield text_of(fields[1]), dict(attributes(fields.get(2, b"")))
+def decode_match(fields: Fields) -> list[Test] | None:
+    """Return the tests of an extension of iptables, or None if it is not known."""
+    name, revision, info = text_of(fields["name"]), number_in(fields, "rev"), fields["info"]
+    if name == "comment":
+        return []
+    if name in ("tcp", "udp"):
+        ports, inverted = struct.unpack_from("=4H", info), info[11 if name == "tcp" else 8]
+        tests = [
+            Test("source_port", [(ports[0], ports[1])], bool(inverted & 1)),
+            Test("target_port", [(ports[2], ports[3])], bool(inverted & 2)),
+        ]
+        if name == "tcp":
+            tests.append(Test("tcp_flags", [(info[10], info[10])], bool(inverted & 4), info[9]))
+        return [*tests, Test("tcp_option", [], False)] if name == "tcp" and info[8] else tests
+    if (name, revision) == ("multiport", 1) and info[0] < 2:
+        ports = struct.unpack_from("=15H", info, 2)
+        ranges = [(ports[at], ports[at + info[32 + at]]) for at in range(info[1])]
+        return [Test("target_port" if info[0] else "source_port", ranges, bool(info[47]))]
+    if name == "conntrack" and revision >= 2:
+        matched, inverted, states = struct.unpack_from("=3H", info, 146)
+        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state
+            return [Test("state", [(0, 0)], not inverted & 1, states)]
+    return None

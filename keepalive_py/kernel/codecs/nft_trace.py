@@ -81,7 +81,9 @@ def tracing(
         table.chains[f"translated{digit}"] = Chain((note,))
         for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
             excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
-            table.chains[name] = Chain((rule.only(family) + excess + rule.ACCEPT, rule.TRACE))
+            table.chains[name] = Chain(
+                (rule.only(family) + excess + rule.ACCEPT, rule.store(rule.IS_TRACED, b"\1"))
+            )
     return table
 
 
@@ -92,7 +94,7 @@ def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
     match = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
     match += rule.load(source) + rule.compare(client.packed) if client else b""
     if key.endpoint is None:
-        match += rule.load(rule.MARK) + rule.compare(struct.pack("=I", key.fwmark))
+        match += rule.has_number(rule.MARK, key.fwmark)
     else:
         port = key.endpoint.port
         match += rule.load(target) + rule.compare(key.endpoint.address.packed)

@@ -1,61 +1,133 @@
-"""Packet filters of VRRP: `no_accept`, and what the kernel would send by itself from a VMAC."""
+"""Packet filters of VRRP: `no_accept`, and what the kernel would send by itself from a VMAC.
+
+The tables are those of keepalived, `ip keepalived` and `ip6 keepalived`:
+
+    chain in  { type filter hook input priority -1;  ip daddr @vips drop }
+    chain out { type filter hook output priority -1; ip saddr @vips drop }
+
+Neighbour discovery passes, because other hosts have to find the virtual router. Link-local addresses are
+matched with their interface.
+"""
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+import struct
 from ipaddress import ip_address
+from typing import Final
 
 from keepalive_py.errors import FeatureMissing, KeepaliveError
-from keepalive_py.kernel.codecs.nft_virtual_addresses import Table
-from keepalive_py.kernel.nft_socket import NfTables
-from keepalive_py.net import Family, family_of
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs.nft_objects import INPUT, MEMBER, OUTPUT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import LENGTH, NFPROTO
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.vrrp.interface.wanted import Filters
 
 NO_NF_TABLES = (errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
+VIPS, LINK_LOCAL, VMACS = "vips", "vips_link_local", "vmac_map"
+IGMP, ICMPV6 = 2, 58
+SOLICITATION, ADVERTISEMENT = 135, 136  # of neighbours
+MLD: Final = (131, 132, 143)  # report, done, and the report of version 2
+INDEX: Final = struct.Struct("=I")
 
 
 class Firewall:
-    """The tables exist while there is something to filter, and each change replaces a table as a whole. All
-    methods block."""
+    """The tables exist while there is something to filter. All methods block."""
 
     def __init__(self) -> None:
-        self._socket: NfTables | None = None
+        self.tables: dict[tuple[str, Family], NamedTable] = {}
         self._logged = LogOnce()
 
     def close(self) -> None:
-        if self._socket is not None:
-            self._socket.close()
+        while self.tables:
+            self.tables.popitem()[1].close()
 
     def write(self, name: str, filters: Filters) -> None:
         """Make the tables of this name have exactly these filters, whatever they had."""
-        everything = [(ip_address(packed), index) for index, packed, _ in filters.dropped]
         for family in Family:
-            table = Table(name, family)
-            dropped = sorted({entry for entry in everything if family_of(entry[0]) is family})
-            vmacs = dict(filters.vmacs if family is Family.INET else filters.vmacs6)
-            messages = table.create(dropped)
-            if not dropped and not vmacs:  # only a table that exists can be deleted
-                self._transact([messages[0], table.delete()], "a table may stay", is_cleanup=True)
-            elif not vmacs or not self._transact(
-                [*messages, *table.silence(vmacs, [place[:2] for place in filters.copies])],
-                "switches may learn a VMAC",
+            plain, vmacs = (
+                _dropping(family, filters),
+                filters.vmacs if family is Family.INET else filters.vmacs6,
+            )
+            is_needed = any(plain.elements.values())
+            if not vmacs or not self._keep(
+                name, family, _silent(family, filters), "switches may learn a VMAC"
             ):
-                effect = "no_accept has no effect" if dropped else "old filters may stay"
-                self._transact(messages, effect, is_cleanup=not dropped)
+                effect = "no_accept has no effect" if is_needed else "a table may stay"
+                self._keep(name, family, plain if is_needed else Objects(), effect)
 
-    def _transact(self, messages: Sequence[bytes], effect: str, *, is_cleanup: bool = False) -> bool:
-        """Execute the messages. Log an error with its effect, and return False. A kernel without nf_tables
-        has nothing to clean up."""
+    def repair(self) -> None:
+        """Write again what another program has changed."""
+        for table in self.tables.values():
+            try:
+                table.repair()
+            except (KeepaliveError, OSError) as error:
+                self._warn(error, "its filters are not repaired")
+
+    def _keep(self, name: str, family: Family, wanted: Objects, effect: str) -> bool:
+        """Log an error with its effect, and return False. A kernel without nf_tables has nothing to clean
+        up."""
         try:
-            if self._socket is None:
-                self._socket = NfTables()
-            self._socket.transact(messages)
+            if (name, family) not in self.tables:
+                self.tables[name, family] = NamedTable(name, family=NFPROTO[family])
+            self.tables[name, family].keep(wanted)
         except (KeepaliveError, OSError) as error:
             is_absent = isinstance(error, FeatureMissing) or getattr(error, "errno", 0) in NO_NF_TABLES
-            if not (is_cleanup and is_absent) and self._logged.is_new(effect):
-                log.warning(f"VRRP: {error}: {effect}")
+            if wanted.chains or not is_absent:
+                self._warn(error, effect)
             return False
+        finally:
+            if not wanted.chains and (name, family) in self.tables:
+                self.tables.pop((name, family)).close()
         return True
+
+    def _warn(self, error: Exception, effect: str) -> None:
+        if self._logged.is_new(effect):
+            log.warning(f"VRRP: {error}: {effect}")
+
+
+def _dropping(family: Family, filters: Filters) -> Objects:
+    table = Objects(sets={VIPS: Set((rule.SOURCE[family],))})
+    for index, packed, _ in filters.dropped:
+        if len(packed) == LENGTH[family]:
+            is_scoped = family is Family.INET6 and ip_address(packed).is_link_local
+            name, key = (LINK_LOCAL, packed + INDEX.pack(index)) if is_scoped else (VIPS, packed)
+            table.elements.setdefault(name, {})[key] = MEMBER
+    for name, hook, address, interface in (
+        ("in", INPUT, rule.DESTINATION[family], rule.INPUT_INTERFACE),
+        ("out", OUTPUT, rule.SOURCE[family], rule.OUTPUT_INTERFACE),
+    ):
+        rules = []
+        if family is Family.INET6:
+            table.sets[LINK_LOCAL] = Set((address, interface))
+            rules += [_icmpv6(kind) + rule.ACCEPT for kind in (SOLICITATION, ADVERTISEMENT)]
+            rules.append(rule.load(address, interface) + rule.is_in(LINK_LOCAL) + rule.DROP)
+        rules.append(rule.load(address) + rule.is_in(VIPS) + rule.DROP)
+        table.chains[name] = Chain(tuple(rules), Hook("filter", hook, -1))
+    return table
+
+
+def _silent(family: Family, filters: Filters) -> Objects:
+    """Add rules that send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements
+    for the addresses of that. Switches would otherwise learn the virtual MAC address from a backup."""
+    table, redirect = _dropping(family, filters), rule.copy_by(family, VMACS) + rule.DROP
+    vmacs, rules = filters.vmacs, [rule.of_protocol(IGMP) + redirect]
+    if family is Family.INET6:
+        vmacs, rules = filters.vmacs6, [_icmpv6(kind) + redirect for kind in MLD]
+        for index, packed, _ in sorted(filters.copies):
+            is_copy = rule.load(rule.OUTPUT_INTERFACE) + rule.compare(INDEX.pack(index))
+            is_copy += rule.load(rule.SOURCE[family]) + rule.compare(packed)
+            rules.append(_icmpv6(ADVERTISEMENT) + is_copy + rule.DROP)
+    table.sets[VMACS] = Set((rule.OUTPUT_INTERFACE,), (rule.OUTPUT_INTERFACE,))
+    table.elements[VMACS] = {INDEX.pack(vmac): (INDEX.pack(base), "") for vmac, base in vmacs}
+    table.chains["out"] = Chain((*rules, *table.chains["out"].rules), table.chains["out"].hook)
+    return table
+
+
+def _icmpv6(kind: int) -> bytes:
+    """The IP header does not name the protocol if options follow, as with MLD."""
+    first_byte = rule.load(rule.payload(rule.TRANSPORT_HEADER, 0, 1))
+    return rule.of_protocol(ICMPV6) + first_byte + rule.compare(bytes([kind]))

@@ -43,6 +43,7 @@ PROTOCOL_OFFSET: Final = 5  # of rtm_protocol in struct rtmsg
 PREPEND: Final = (RTM_NEWROUTE, NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE)  # pyroute2 has no name for it
 TABLES: Final = {"default": 253, "main": 254, "local": 255}  # known without the files of iproute2
 IPVLAN_FLAGS: Final = {"bridge": 0, "private": 1, "vepa": 2}  # linux/if_link.h
+REPAIR_INTERVAL: Final = 0.5  # s between two looks for changes of the filters by other programs
 # The removal of an address from no link. The kernel checks the permission first.
 NO_CHANGE: Final = encode_change(AddressChange(IPv4Address(0), 0), sequence=0)
 
@@ -56,6 +57,7 @@ class LinuxKernel:
         self.gratuitous = GratuitousSender(self.table)
         self._thread = Rtnetlink()
         self._firewall = Firewall()
+        self._keeping: asyncio.Task[None] | None = None
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._routes: NetlinkSocket | None = None
         self._protocols: set[object] = set()  # of our routes
@@ -85,6 +87,8 @@ class LinuxKernel:
             asyncio.get_running_loop().add_reader(self._routes, self._read_routes, self._routes)
 
     def close(self) -> None:
+        if self._keeping is not None:
+            self._keeping.cancel()
         if self._routes is not None:
             asyncio.get_running_loop().remove_reader(self._routes)
             self._routes.close()
@@ -102,6 +106,13 @@ class LinuxKernel:
 
     async def write_filters(self, table: str, filters: Filters) -> None:
         await self._thread.run(self._firewall.write, table, filters)
+        if self._firewall.tables and (self._keeping is None or self._keeping.done()):
+            self._keeping = asyncio.get_running_loop().create_task(self._keep_filters(), name="filters")
+
+    async def _keep_filters(self) -> None:
+        while self._firewall.tables:
+            await asyncio.sleep(REPAIR_INTERVAL)
+            await self._thread.run(self._firewall.repair)
 
     def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
         self.gratuitous.send(owner, interface, addresses)

@@ -106,7 +106,7 @@ class OneRule:
     """A chain with the policy drop, and a rule of iptables-nft that accepts."""
 
     def __init__(self, name, revision, info):
-        self.match = ("match", {1: name.encode(), 2: revision.to_bytes(4), 3: info})
+        self.match = ("match", {"name": name.encode(), "rev": revision.to_bytes(4), "info": info})
 
     def base_chains(self):
         return [firewall.BaseChain(firewall.Table(2, "filter"), "INPUT", 1, 0, firewall.DROP)]

@@ -49,7 +49,7 @@ def kernel(monkeypatch):
     monkeypatch.setattr(component, "is_forwarding_off", lambda family: True)
     monkeypatch.setattr(component, "read_sample", lambda dataplane: [])
     monkeypatch.setattr(component, "INSPECTION_INTERVAL", 1e6)
-    monkeypatch.setattr("keepalive_py.dataplane.nftables.component._write", lambda block, services: [])
+    monkeypatch.setattr("keepalive_py.dataplane.nftables.component.NftablesOptions._write", lambda *_: [])
     dataplane = MemoryDataplane()
     dataplane.name = "nftables"
     return dataplane

@@ -1,4 +1,4 @@
-"""Messages for FULLNAT's table: what is encoded comes back when decoded."""
+"""Messages of nf_tables: what is encoded comes back when decoded."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from keepalive_py.dataplane.fullnat import snat_table
 from keepalive_py.errors import WireError
+from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.nft_frame import kind_of
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
@@ -39,57 +42,72 @@ def body(message: bytes) -> bytes:
     return message[20:]
 
 
+CODEC = objects.TableCodec(nft.TABLE)
+MARKED = ServiceKey(Family.INET, fwmark=1)
+
+
+def table_with(addresses) -> list[bytes]:
+    _, old, new = snat_table.changed(snat_table.Contents(), {MARKED: tuple(addresses)})
+    return [*CODEC.replacement(), *CODEC.changes(old, new)]
+
+
+def elements_in(messages) -> objects.Elements:
+    pairs = (
+        pair for one in messages if one[4] == nft.NEW_ELEMENT for pair in objects.split_elements(body(one))
+    )
+    return {key: objects.decode_content(rest) for key, rest in pairs}
+
+
 @given(keys)
 def test_a_service_is_found_again_under_its_key(key: ServiceKey) -> None:
-    assert nft.decode_key(nft.map_name(key), nft.encode_key(key)) == key
+    assert kind_of(key).decode(kind_of(key).encode(key)) == key
 
 
-@given(st.lists(keys, max_size=900), st.text("0123456789abcdef", min_size=16, max_size=16))
-def test_elements_come_back_as_they_were_sent(wanted: list[ServiceKey], digits: str) -> None:
-    items = [nft.service_element(key, f"pool4_{digits}") for key in wanted]
+@given(st.lists(keys, max_size=900), st.sampled_from([b"", b"1234", "pool"]), st.sampled_from(["", "rr 1"]))
+def test_elements_come_back_as_they_were_sent(wanted, value, comment) -> None:
+    items = {kind_of(key).encode(key): (value, comment) for key in wanted}
 
-    messages = list(nft.change_elements(nft.NEW_ELEMENT, "tcp4", items))
+    messages = list(CODEC.add_elements("tcp4", items))
 
-    assert [found for one in messages for found in nft.decode_elements(body(one))] == items
+    assert elements_in(messages) == items
     assert all(len(one) < 65536 for one in messages)
 
 
 def test_a_pool_is_named_by_its_addresses_and_their_order() -> None:
     one, two = ip_address("10.0.0.1"), ip_address("10.0.0.2")
 
-    assert nft.pool_name([one, two], Family.INET) == nft.pool_name((one, two), Family.INET)
-    assert nft.pool_name([one, two], Family.INET) != nft.pool_name([two, one], Family.INET)
-    assert nft.is_pool(nft.pool_name([one], Family.INET))
-    assert not nft.is_pool(nft.SOURCE)
+    assert snat_table.pool_name((one, two)) == "pool4_755b55ee577a10af"
+    assert snat_table.pool_name((one, two)) != snat_table.pool_name((two, one))
 
 
 @pytest.mark.parametrize(
-    ("family", "addresses"),
-    [
-        (Family.INET, [IPv4Address("10.0.0.1") + n for n in range(300)]),
-        (Family.INET6, [IPv6Address("fd00::1"), IPv6Address("fd00::9")]),
-    ],
+    "addresses",
+    [[IPv4Address("10.0.0.1") + n for n in range(300)], [IPv6Address("fd00::1"), IPv6Address("fd00::9")]],
 )
-def test_a_pool_holds_every_address_once(family: Family, addresses: list[IPv4Address]) -> None:
-    elements = [
-        element
-        for one in nft.new_pool(addresses, family)
-        if one[4] == nft.NEW_ELEMENT
-        for element in nft.decode_elements(body(one))
+def test_a_pool_holds_every_address_once(addresses) -> None:
+    elements = elements_in(table_with(addresses)[:-1])  # the last message has the service
+
+    assert snat_table.pool_addresses(elements) == tuple(addresses)
+    del elements[bytes(4)]
+    assert snat_table.pool_addresses(elements) == ()
+
+
+def test_a_pool_goes_with_its_last_service() -> None:
+    pool, other = (IPv4Address("10.0.0.1"),), ServiceKey(Family.INET, fwmark=2)
+    both, _, _ = snat_table.changed(snat_table.Contents(), {MARKED: pool, other: pool})
+
+    one, old, new = snat_table.changed(both, {other: ()})
+    assert [each[4] for each in CODEC.changes(old, new)] == [nft.DELETE_ELEMENT]
+    _, old, new = snat_table.changed(one, {MARKED: ()})
+    assert [each[4] for each in CODEC.changes(old, new)] == [
+        nft.DELETE_ELEMENT,
+        nft.DELETE_RULE,
+        nft.DELETE_CHAIN,
     ]
-
-    assert nft.pool_addresses(elements) == tuple(addresses)
-    assert nft.pool_addresses(elements[1:]) == ()
-
-
-def test_a_rule_tells_its_chain_and_the_map_it_looks_into() -> None:
-    rules = [nft.decode_rule(body(one)) for one in nft.skeleton() if one[4] == nft.NEW_RULE]
-
-    assert rules == [(nft.SOURCE, name) for name in nft.MAPS]
 
 
 def test_a_batch_is_framed_and_numbered() -> None:
-    messages = nft.number_messages(nft.skeleton(), 100)
+    messages = nft.number_messages(table_with([IPv4Address(1)]), 100)
 
     framed = nft.batch(messages)
 
@@ -105,23 +123,18 @@ def test_a_batch_is_framed_and_numbered() -> None:
 
 @given(st.binary(max_size=200))
 def test_any_bytes_decode_or_are_refused_as_broken(raw: bytes) -> None:
-    for decode in (nft.decode_elements, nft.decode_rule):
+    for decode in (nft.SET.read, objects.decode_content, objects.decode_counter):
         with contextlib.suppress(WireError):
             decode(raw)
-    for name in nft.MAPS:
-        with contextlib.suppress(WireError):
-            nft.decode_key(name, raw)
 
 
 def test_news_of_our_table_are_known_by_its_name() -> None:
     """Every message about a table, and about what is in it, begins with the table's name."""
-    ours = [*nft.skeleton(), nft.delete_table(), nft.delete_pool("pool4_x")]
-    assert all(nft.is_ours(body(message)) for message in ours)
-    theirs = body(nft.delete_table()).replace(b"keepalive_py", b"keepalive_xy")
-    assert not nft.is_ours(theirs)
-    assert not nft.is_ours(b"")
+    assert all(nft.is_ours(body(message), nft.TABLE) for message in table_with([IPv4Address(1)]))
+    assert not nft.is_ours(body(CODEC.creation()), "keepalive_xy")
+    assert not nft.is_ours(b"", nft.TABLE)
 
 
 @given(st.binary(max_size=60))
 def test_any_bytes_may_be_news(raw: bytes) -> None:
-    nft.is_ours(raw)
+    nft.is_ours(raw, nft.TABLE)

@@ -15,11 +15,11 @@ from keepalive_py.vrrp.interface import firewall
     ],
 )
 def test_only_what_was_asked_for_is_missed(dropped, vmacs, effects, monkeypatch):
-    def missing():
+    def missing(*_, **__):
         raise FeatureMissing("nf_tables", "a newer kernel")
 
     lines = []
-    monkeypatch.setattr(firewall, "NfTables", missing)
+    monkeypatch.setattr(firewall, "NamedTable", missing)
     monkeypatch.setattr(firewall.log, "warning", lambda text, **_: lines.append(text))
     firewall.Firewall().write("keepalived", firewall.Filters(dropped, vmacs))
     assert [line.rpartition(": ")[2] for line in lines] == effects

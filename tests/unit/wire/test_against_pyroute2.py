@@ -15,6 +15,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from keepalive_py.config.model import Forwarding
 from keepalive_py.kernel.codecs import conntrack, ipvs, nftables
 from keepalive_py.kernel.codecs.netlink import HEADER, NLM_F_ACK, request
+from keepalive_py.kernel.codecs.nft_objects import TableCodec
 from keepalive_py.kernel.codecs.rtnetlink import (
     LOCAL,
     RTM_DELADDR,
@@ -118,16 +119,14 @@ def test_an_ipvs_destination() -> None:
 
 
 def test_an_element_of_an_nf_tables_map() -> None:
-    key = virtual("192.0.2.1", 80)
-    element = nftables.service_element(key, "pool")
-    (data,) = nftables.change_elements(nftables.NEW_ELEMENT, nftables.map_name(key), [element])
+    (data,) = TableCodec(nftables.TABLE).add_elements("tcp4", {b"key!": ("pool", "")})
 
     message = decoded(nft_set_elem_list_msg, data)
 
     assert message.get_attr("NFTA_SET_ELEM_LIST_TABLE") == nftables.TABLE
-    assert message.get_attr("NFTA_SET_ELEM_LIST_SET") == nftables.map_name(key)
+    assert message.get_attr("NFTA_SET_ELEM_LIST_SET") == "tcp4"
     (found,) = message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS")
-    assert found.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE") == nftables.encode_key(key)
+    assert found.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE") == b"key!"
     verdict = found.get_nested("NFTA_SET_ELEM_DATA", "NFTA_DATA_VERDICT")
     assert verdict.get_attr("NFTA_VERDICT_CHAIN") == "pool"
 

@@ -1,0 +1,116 @@
+"""The nf_tables tables that set the firewall marks of groups. They need Linux 5.6, their counters 5.7.
+
+Each address family has a table like that of keepalived 2.2.7, so one daemon can take over from the other:
+
+    table ip keepalived_ipvs {
+        map tcp_map { type ipv4_addr . inet_service : mark; flags interval;
+                      elements = { 192.0.2.0/28 . 80 : 1000, 192.0.2.64 . 0-65535 : 1001 } }
+        chain in { type filter hook input priority -1;
+                   meta mark set ip daddr . tcp dport map @tcp_map return }
+    }
+
+IPVS has priority 98 in the same hook, so it sees the mark.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from collections.abc import Collection
+from typing import Final
+
+from keepalive_py.errors import KernelError
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, encode_endpoint, target_fields
+from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import NFPROTO
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family, Protocol
+from keepalive_py.plan.fwmarks import FwmarkSettings
+from keepalive_py.plan.table import FwmarkRange, ServiceKey
+
+CHAIN: Final = "in"
+MAPS: Final = {protocol: f"{protocol.name.lower()}_map" for protocol in Protocol}
+MARK: Final = struct.Struct("=I")
+TAMPERING_ERRORS: Final = frozenset((errno.EEXIST, errno.ENOENT, errno.ENOTEMPTY, errno.EBUSY))
+
+Marked = dict[ServiceKey, tuple[FwmarkRange, ...]]
+
+
+class FwmarkTable(NamedTable):
+    """The table of one family. `marked` is what it had at the last reading or change."""
+
+    needs = "nf_tables with sets of concatenated ranges (CONFIG_NF_TABLES, Linux 5.6)"
+
+    def __init__(self, settings: FwmarkSettings, family: Family, namespace: str | None = None) -> None:
+        super().__init__(settings.table, namespace, NFPROTO[family])
+        self.marked: Marked = {}
+        self._settings, self._family = settings, family
+        self._protocols: set[Protocol] | None = None  # that have a map; None if it has other rules than ours
+
+    def read(self) -> None:
+        """Raises KernelError if another program uses the table."""
+        chains = self.lookups()
+        if chains.keys() - {CHAIN}:
+            hint = f"the nf_tables table {self.name} has chains of another program"
+            hint += ", set another name with nftables_ipvs"
+            raise KernelError("mark the addresses of groups", errno.EEXIST, hint)
+        protocols = {protocol for protocol, name in MAPS.items() if name in chains.get(CHAIN, ())}
+        is_ours = CHAIN in chains and len(protocols) == len(chains[CHAIN])
+        found: dict[ServiceKey, list[FwmarkRange]] = {}
+        for protocol in protocols if is_ours else ():
+            for ends, mark in self.ranges(MAPS[protocol]).items():
+                first, last = (decode_endpoint(end, self._family) for end in ends)
+                marked = FwmarkRange(protocol, first.address, last.address, first.port, last.port)
+                found.setdefault(ServiceKey(self._family, fwmark=MARK.unpack(mark)[0]), []).append(marked)
+        self.marked = {key: tuple(sorted(ranges)) for key, ranges in found.items()}
+        self._protocols = protocols if is_ours else None
+
+    def change(self, desired: Marked) -> None:
+        """Make the table have exactly the ranges of its family, in one transaction. A table that another
+        program changed is created again. Raises KernelError."""
+        desired = {key: ranges for key, ranges in desired.items() if ranges and key.family is self._family}
+        try:
+            self._write(desired)
+        except KernelError as error:
+            if error.errno not in TAMPERING_ERRORS:
+                raise
+            self.read()  # raises if another program uses the table now
+            self.marked, self._protocols = {}, None
+            self._write(desired)
+
+    def _write(self, desired: Marked) -> None:
+        before, known = self.marked, self._protocols
+        keys = [key for key in before.keys() | desired.keys() if before.get(key) != desired.get(key)]
+        protocols = {each.protocol for key in keys for each in desired.get(key, ())}.union(known or ())
+        if desired:
+            old = Objects() if known is None else self._objects(known, before, keys)
+            creation = self.codec.replacement() if known is None else []
+            self.transact([*creation, *self.codec.changes(old, self._objects(protocols, desired, keys))])
+        elif known is not None:
+            self.remove()
+        self.marked, self._protocols = desired, protocols if desired else None
+
+    def _objects(
+        self, protocols: Collection[Protocol], marked: Marked, keys: Collection[ServiceKey]
+    ) -> Objects:
+        """Return the table with the ranges of these services."""
+        built, rules, has_counters = Objects(), [], self._settings.counters
+        target, flags = (
+            target_fields(self._family, with_port=True),
+            objects.SET_INTERVAL | objects.SET_CONCATENATION,
+        )
+        for protocol in sorted(protocols):
+            built.sets[MAPS[protocol]] = Set(target, (rule.MARK,), flags=flags, has_counters=has_counters)
+            marking = rule.load(*target) + rule.look_up(MAPS[protocol]) + rule.store(rule.MARK)
+            rules.append(rule.of_protocol(protocol) + marking + rule.COUNT * has_counters + rule.RETURN)
+        built.chains[CHAIN] = Chain(tuple(rules), Hook("filter", objects.INPUT, self._settings.priority))
+        for key in keys:
+            for each in marked.get(key, ()):
+                ends = (
+                    encode_endpoint(each.first, each.first_port),
+                    encode_endpoint(each.last, each.last_port),
+                )
+                built.ranges.setdefault(MAPS[each.protocol], {})[ends] = MARK.pack(key.fwmark)
+        return built
