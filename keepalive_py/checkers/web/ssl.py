@@ -32,7 +32,7 @@ class SslUrl(Url):
     """One `url` block of SSL_GET."""
 
     tls_compliant: bool | None = keyword(
-        "tls_compliant", Switch(), default=None, compare=False, doc="Send close_notify for this url."
+        "tls_compliant", Switch(), default=None, doc="Send close_notify for this url."
     )
 
 

@@ -286,7 +286,8 @@ def add_check(kind: str) -> None:
         context = SOURCES.get(kind, "") + service(f"{pace}; retry 1; {head} {{ {kind} {{ {lines} }} }}")
         return {"context": context, "place": f"{VS}|{head}|{kind}"}
 
-    quick, silent = of(pace=QUICK), of("10.2.3.#", HURRIED)
+    # Silence passes a UDP check, and a fresh start is read before the default timeout would have ended.
+    quick, silent = of(pace=QUICK), of("10.2.3.#", HURRIED + "; connect_timeout 0.5" * (kind == "UDP_CHECK"))
     # A server that refuses costs no dialogue, and must stay down through each change.
     cheap = of("10.2.2.#") if kind in ("HTTP_GET", "SSL_GET", "SMTP_CHECK", "REDIS_CHECK") else {}
     ports = (port, port + 1, port + 2)[kind != "AGENT_CHECK" :]
@@ -331,8 +332,8 @@ def add_check(kind: str) -> None:
         "name": V("N#a", "N#b", "N#a") if kind == "BFD_CHECK" else V("one.example", "two.example"),
         "payload": V("0a", "0b"),
         "require_reply": V("ff", "01"),
-        "min_reply_length": V(9, 2, inner="require_reply"),
-        "max_reply_length": V(2, 9, inner="require_reply"),
+        "min_reply_length": V(9, 2, inner="require_reply 01"),
+        "max_reply_length": V(2, 9, inner="require_reply 01"),
         "track_file": V("N#a", "N#b", "N#a"),
         "weight": V(2, 3),
         "layout": V("ucloud", "toa6"),
