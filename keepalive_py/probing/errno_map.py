@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import errno
 import os
+import time
+from functools import lru_cache
 from typing import Final
 
 from keepalive_py.checkers.operations import ProbeFailed
@@ -42,6 +44,7 @@ LOCAL_ERRORS: Final = {
     errno.ENODEV: Reason.LOCAL_ADDRESS,
 }
 CONNTRACK_DIRECTORY: Final = "/proc/sys/net/netfilter"
+READING_AGE: Final = 0.1  # s for which one reading serves all timeouts
 CONNTRACK_FULL: Final = "no connection in time, and conntrack is full: raise net.netfilter.nf_conntrack_max"
 
 
@@ -69,6 +72,11 @@ def classify_errno(number: int, step: str) -> ProbeFailed | LocalProbeError:
 
 def is_conntrack_full(directory: str = CONNTRACK_DIRECTORY) -> bool:
     """Return False also where connections are not tracked or the limit cannot be read."""
+    return _is_full(directory, time.monotonic() // READING_AGE)
+
+
+@lru_cache(maxsize=1)
+def _is_full(directory: str, _moment: float) -> bool:
     try:
         count, limit = (int(read_setting(f"{directory}/nf_conntrack_{name}")) for name in ("count", "max"))
     except (OSError, ValueError):

@@ -13,7 +13,7 @@ import math
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable
 from typing import Final
 
 import structlog
@@ -127,13 +127,17 @@ def _origin(error: BaseException | None) -> tuple[str, int | None]:
     return (frames[-1].filename, frames[-1].lineno) if frames else ("", 0)
 
 
-@contextlib.contextmanager
-def guard(where: str) -> Iterator[None]:
+class guard(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `contextlib.suppress`)
     """Log any exception of the body as an internal error and continue."""
-    try:
-        yield
-    except Exception as error:
-        internal_error(where, error)
+
+    def __init__(self, where: str) -> None:
+        self._where = where
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        if not isinstance(error, Exception):
+            return False
+        internal_error(self._where, error)
+        return True
 
 
 def on_loop_exception(_loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:

@@ -41,7 +41,7 @@ from keepalive_py.dataplane.table_task import TableTask
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health import lifecycle, suspension
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.events import Event
+from keepalive_py.health.events import CheckPassed, Event
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields
 from keepalive_py.health.messages.names import vs_name
@@ -237,7 +237,8 @@ class LoadBalancer:
             self.handle_events(events)
         service = checker.server.service if checker.server is not None else None
         if service is not None and (events or checker.failures):
-            if events and service in self.index:  # it is not while a reload moves the services
+            is_news = any(type(each) is not CheckPassed or each.recovered for each in events)
+            if is_news and service in self.index:  # it is not while a reload moves the services
                 self.writer.mark_dirty(self.index[service])
                 with log.guard("the guards"):
                     self.guards.watch((service,))

@@ -106,7 +106,8 @@ async def test_a_full_conntrack_makes_nothing_of_a_refusal(
     ("entries", "most", "full"),
     [("9", "10", False), ("10", "10", True), ("11", "10", True), ("11", "0", False), ("", "10", False)],
 )
-def test_when_conntrack_is_full(entries: str, most: str, full: bool, tmp_path: Path) -> None:
+def test_when_conntrack_is_full(entries: str, most: str, full: bool, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(errno_map, "READING_AGE", 1e-9)
     assert not errno_map.is_conntrack_full(tmp_path)
     (tmp_path / "nf_conntrack_count").write_text(f"{entries}\n")
     (tmp_path / "nf_conntrack_max").write_text(f"{most}\n")
