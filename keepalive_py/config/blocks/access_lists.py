@@ -36,9 +36,9 @@ class ClientLine(Kind):
     name: str = "address, range or prefix"
 
     def parse(self, line: LogicalLine) -> AddressRange:
-        text = line.words[0].text
+        text = line.keyword
         try:
-            if len(line.words) > 1:
+            if line.text(1) is not None:
                 raise BadValue("a line has one entry", expected="a line for each address, range or prefix")
             if text.startswith("ipset:"):
                 raise BadValue("the sets of DPVS cannot be used", expected="the addresses of the set", word=0)
