@@ -1,58 +1,111 @@
-"""Write docs/pictures/dashboard.png: the page of a daemon in memory, with a failed and a drained server.
+"""Write docs/pictures/dashboard.png: the page of a node with real traffic, a failed and a drained server.
 
-python tests/browser/make_picture.py
+    unshare --mount --uts python tests/browser/make_picture.py
+
+It needs root. The node, its clients and its servers have network namespaces of their own.
 """
 
 import asyncio
 import contextlib
+import itertools
+import math
+import os
+import socket
+import subprocess
+import sys
 import tempfile
+import threading
+import time
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).parents[1]))
+
 from chromium import chromium
+from lab.chain import FAMILIES, PORT, SERVERS, VIP, VIP2, Chain, ask, both, service
 
 from keepalive_py.cli.proxy import Proxy
-from keepalive_py.daemon.options import Options
-from keepalive_py.testing import run_daemon
 
 PICTURE = Path(__file__).parents[2] / "docs/pictures/dashboard.png"
-POOLS = {"192.0.2.10 443": 8, "192.0.2.10 80": 4, "192.0.2.11 443": 6, "192.0.2.12 6379": 3}
-SERVER = " real_server 10.0.{}.{} {} {{\n TCP_CHECK {{\n retry 0\n }}\n }}\n"
+SERVERS.update((str(number), both(f"10.4.0.{number}")) for number in range(14, 32))
+NAMES = list(SERVERS)
+# Address, port, servers, and the share of the requests.
+POOLS = (
+    (VIP[4], 443, NAMES[:8], 6),
+    (VIP[4], 80, NAMES[8:12], 2),
+    (VIP2[4], 443, NAMES[12:18], 3),
+    (VIP2[4], 6379, NAMES[18:], 1),
+)
+ANNOUNCER = """bgp_announcer {
+ prefix 192.0.2.0/24
+ uplink left {
+  interface up
+ }
+ uplink right {
+  interface down
+ }
+}
+"""
 
 
-def config():
-    text = "global_defs {\n router_id lb1\n}\n"
-    text += "bgp_announcer {\n prefix 192.0.2.0/24\n uplink left {\n interface eth1\n }\n"
-    text += " uplink right {\n interface eth2\n }\n}\n"
-    for pool, (service, size) in enumerate(POOLS.items(), 1):
-        text += (
-            f"virtual_server {service} {{\n delay_loop 1\n lvs_sched wrr\n lvs_method NAT\n protocol TCP\n"
-        )
-        text += "".join(SERVER.format(pool, 11 + each, service.split()[1]) for each in range(size)) + "}\n"
-    return text
+def services():
+    for address, port, names, _ in POOLS:
+        head, weights = f"{address} {port}", dict.fromkeys(names, 1)
+        yield service(4, port, "delay_loop 1", head=head, weights=weights, each="TCP_CHECK {\n retry 0\n}")
 
 
-async def main(home):
-    control = str(home / "control.sock")
-    async with contextlib.AsyncExitStack() as stack:
-        options = Options(control=control)
-        daemon = await stack.enter_async_context(
-            run_daemon(config(), sockets=False, directory=home, options=options)
-        )
-        proxy = Proxy(control)
-        server = await proxy.listen()
-        stack.push_async_callback(server.close)
-        page = await stack.enter_async_context(chromium(home))
+def send_requests(chain, done):
+    """Each lasts for a second, at a rate that swells and falls."""
+    targets = itertools.cycle([(address, port) for address, port, _, share in POOLS for _ in range(share)])
+    opened = []
+    while not done.wait(0.006 + 0.002 * math.sin(time.monotonic() / 3)):
+        connection = chain.client.call(socket.socket, FAMILIES[4])
+        connection.settimeout(1)
+        opened.append(connection)
+        with contextlib.suppress(OSError):
+            connection.connect(next(targets))
+            ask(connection)
+        if len(opened) > 120:
+            opened.pop(0).close()
+    for connection in opened:
+        connection.close()
+
+
+async def photograph(chain, home):
+    proxy = Proxy(str(chain.daemon.control))
+    server = await proxy.listen()
+    async with chromium(home) as page:
+        await asyncio.sleep(3)  # for the first requests
         await page.look(width=1280, height=760)
         await page.open(f"http://127.0.0.1:{server.port}/#once={proxy.once}")
         await page.until("document.querySelector('#link.live') !== null")
-        drain = ("drain", "10.0.3.12:443", "--reason", "new disk", "--control", control)
-        await (await asyncio.create_subprocess_exec("keepalive-ctl", *drain)).wait()
-        daemon.fail("10.0.1.13:443", "timeout")
-        await page.until("document.querySelector('#attention').innerText.includes('timeout')")
-        await asyncio.sleep(12)  # the addresses are announced, and the page has caught up
+        await asyncio.sleep(30)  # for the curves
+        await asyncio.to_thread(chain.ctl, "drain", f"{SERVERS[NAMES[13]][4]}:{PORT}", "--reason", "new disk")
+        chain.stop_server(NAMES[2])
+        await asyncio.sleep(10)
         PICTURE.write_bytes(await page.picture())
+    await server.close()
+
+
+def main(home):
+    if os.path.samefile("/proc/self/ns/mnt", f"/proc/{os.getppid()}/ns/mnt"):
+        raise SystemExit(__doc__)
+    socket.sethostname("lb1")
+    subprocess.run(["mount", "-t", "tmpfs", "configuration", "/etc/keepalived"], check=True)
+    with contextlib.closing(Chain(home, "nftables")) as chain:
+        chain.daemon.config = Path("/etc/keepalived/keepalived.conf")
+        for name in ("kavip", "kadrain", "kahold"):  # not every kernel has dummy interfaces
+            chain.node.ip(f"link add {name} up type bridge")
+        chain.run(ANNOUNCER, *services())
+        done = threading.Event()
+        clients = threading.Thread(target=send_requests, args=(chain, done))
+        clients.start()
+        try:
+            asyncio.run(photograph(chain, home))
+        finally:
+            done.set()
+            clients.join()
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:
-        asyncio.run(main(Path(directory)))
+        main(Path(directory))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +17,7 @@ from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.maintenance import Outage
 from keepalive_py.cluster.versions import Version
+from keepalive_py.daemon.status import overview
 from keepalive_py.dataclasses import asdict
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
@@ -351,3 +354,32 @@ async def test_nothing_is_cut_off_at_any_width(
     assert await page.eval("overlapping()") == []
     assert await page.eval("illegible()") == []
     assert await page.eval("nameless()") == []
+
+
+async def test_short_requests_show_as_new_connections(page: Page, show: Show, monkeypatch) -> None:
+    def counters(*_):
+        return {"connections": round(time.time() * 50)}
+
+    monkeypatch.setattr(overview, "service_counters", counters)
+    await show(config())
+    await page.until(f"/, (4\\d|5\\d) new a second/.test({ROW}.getAttribute('aria-label'))")
+    assert re.search(
+        r"New connections \d+ a second 0 active", " ".join((await text_of(page, "#tiles")).split())
+    )
+    assert page.complaints == []
+
+
+async def test_a_plain_pair_shows_nothing_of_bgp(page: Page, show: Show, monkeypatch) -> None:
+    master = {"instance": "a", "state": "MASTER", "addresses": ["192.0.2.1"], "reason": "no adverts received"}
+    monkeypatch.setattr(VrrpComponent, "status", lambda _: {"instances": [master]})
+    await show(config().partition("}\n}\n")[2])
+    await page.until("document.querySelector('#network').innerText.includes('VRRP a')")
+    assert "adverts" not in await text_of(page, "#network")
+    assert "Uplinks" not in await text_of(page, "#tiles")
+    assert await page.eval("document.querySelector('.branches') === null")
+
+
+async def test_a_refused_reload_has_the_suggestion(page: Page, show: Show) -> None:
+    seen = await show(config())
+    assert not await seen.daemon.reload(config().replace("delay_loop", "delay_lop"))
+    await page.until("document.querySelector('#attention').innerText.includes('did you mean `delay_loop`?')")

@@ -47,6 +47,9 @@ export function short(value) {
   return numbers.format(value);
 }
 
+/** Format a rate; below 10 it has a decimal. */
+export const rate = (value) => short(value && (value < 10 ? Math.round(value * 10) / 10 : Math.round(value)));
+
 export function took(seconds) {
   if (seconds === null || seconds === undefined) return "–";
   if (seconds < 0.001) return `${Math.round(seconds * 1e6)} µs`;

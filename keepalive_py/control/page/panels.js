@@ -1,6 +1,6 @@
 // The summary tiles, and the panels beside the list: attention, announcements, events.
 
-import { $, age, clock, count, fill, h, many, say, short, when } from "./dom.js";
+import { $, age, clock, count, fill, h, many, rate, say, short, when } from "./dom.js";
 import { draw, spark } from "./spark.js";
 import { HELD, counts, describeState, store } from "./store.js";
 
@@ -14,7 +14,7 @@ const tiles = {};
 
 export function makeTiles() {
   for (const [name, title] of Object.entries({
-    services: "Services with quorum", servers: "Real servers up", connections: "Active connections",
+    services: "Services with quorum", servers: "Real servers up", connections: "New connections",
     vips: "Addresses announced", vrrp: "VRRP master", uplinks: "Uplinks up", table: "Kernel table",
   })) {
     const value = h("span"), small = h("small"), note = h("div", { class: "note" });
@@ -54,38 +54,32 @@ export function showTiles() {
   bars("services", quorum, 0, total - quorum);
   tile("servers", count(alive), `of ${count(servers.length)}`, counts(servers), down ? "warn" : "");
   bars("servers", servers.length - held - down, held, down);
-  tile("connections", short(store.total.at(-1)), "", "");
+  tile("connections", rate(store.total.at(-1)), "a second", `${short(services.reduce((sum, each) => sum + (each.active || 0), 0))} active`);
   draw(tiles.connections.curve, store.total);
   showAnnounced(announcer);
-  showRouters(store.vrrp, announcer);
+  showRouters(store.vrrp);
   showTable(summary.table, summary.problems || []);
 }
 
 function showAnnounced(announcer) {
-  if (!announcer || !announcer.vips) {
-    tile("vips", "–", "", "no bgp_announcer block");
-    tile("uplinks", "–", "", "none configured");
-    return;
-  }
-  const vips = Object.values(announcer.vips), uplinks = Object.values(announcer.uplinks || {});
+  const vips = Object.values(announcer?.vips || {}), uplinks = Object.values(announcer?.uplinks || {});
+  tiles.vips.tile.hidden = !announcer?.vips;
+  tiles.uplinks.tile.hidden = !uplinks.length;
+  if (!announcer?.vips) return;
   const announced = vips.filter((vip) => vip.state === "announced").length;
   const others = ["draining", "withdrawn", "not_announced"].map((state) => [vips.filter((vip) => vip.state === state).length, state]);
   const note = announcer.drains?.[NODE] ? "the node is drained" : others.filter(([number]) => number).map((each) => each.join(" ").replace("_", " ")).join(", ");
   tile("vips", count(announced), `of ${count(vips.length)}`, note, announced < vips.length ? "warn" : "");
   const up = uplinks.filter((uplink) => uplink.state === "up").length;
-  if (!uplinks.length) tile("uplinks", "–", "", "none configured");
-  else tile("uplinks", up, `of ${uplinks.length}`, Object.keys(announcer.uplinks).join(", "), up === 0 ? "bad" : up < uplinks.length ? "warn" : "");
+  tile("uplinks", up, `of ${uplinks.length}`, Object.keys(announcer.uplinks || {}).join(", "), up === 0 ? "bad" : up < uplinks.length ? "warn" : "");
 }
 
-/** Show the tile of VRRP. It takes the place of that of BGP if there is no announcer. */
-function showRouters(instances, announcer) {
+function showRouters(instances) {
   const number = (state) => instances.filter((each) => each.state === state).length;
   const others = ["BACKUP", "FAULT"].filter(number).map((state) => `${number(state)} ${state.toLowerCase()}`);
   const note = store.summary.drains?.includes(NODE) ? "the node is drained" : others.join(", ");
   tile("vrrp", count(number("MASTER")), `of ${count(instances.length)}`, note, number("FAULT") ? "warn" : "");
   tiles.vrrp.tile.hidden = !instances.length;
-  tiles.vips.tile.hidden = instances.length > 0 && !announcer?.vips;
-  $("tiles").classList.toggle("seven", !tiles.vrrp.tile.hidden && !tiles.vips.tile.hidden);
 }
 
 function showTable(table, problems) {
@@ -196,7 +190,7 @@ export function showNetwork(act) {
   say($("node"), drained ? "Undrain node" : "Drain node…");
   if ($("network").dataset.text === text) return;
   $("network").dataset.text = text;
-  const routers = vrrp.length ? [h("div", { class: "tree" }, h("ul", { class: "branches" }, ...vrrp.map(router)))] : [];
+  const routers = vrrp.length ? [h("ul", { class: "leaves" }, ...vrrp.map(router))] : [];
   if (routers.length && !announcer?.vips) {
     say($("network-count"), `master of ${vrrp.filter((each) => each.state === "MASTER").length} of ${vrrp.length}`);
     fill($("network"), [...routers, ...members(cluster)]);
@@ -219,15 +213,15 @@ function members(cluster) {
     const mark = node.refused ? "bad" : node.down_count ? "warn" : "ok";
     return leaf(name === cluster.node ? `${name} (this node)` : name, detail, node.refused ? "reload refused" : node.down_count ? `${node.down_count} down` : "up", mark);
   });
-  return [h("h3", { class: "sub" }, `Cluster ${cluster.name}`), h("div", { class: "tree" }, h("ul", { class: "branches" }, ...nodes))];
+  return [h("h3", { class: "sub" }, `Cluster ${cluster.name}`), h("ul", { class: "leaves" }, ...nodes)];
 }
 
 const ROUTER_STATES = { MASTER: "ok", BACKUP: "held", FAULT: "bad" };
 
-/** Show a VRRP instance, with its addresses and the reason of its state. */
+/** Show a VRRP instance, with its addresses, and its master or its fault. */
 function router({ instance, state, addresses, master, reason }) {
-  const where = state === "BACKUP" && master ? `master is ${master}` : reason;
-  return leaf(`VRRP ${instance}`, `${(addresses || []).join(", ")} ${where}`, state.toLowerCase(), ROUTER_STATES[state] || "warn");
+  const where = state === "BACKUP" && master ? `master is ${master}` : state === "MASTER" ? "" : reason;
+  return leaf(`VRRP ${instance}`, [(addresses || []).join(", "), where].filter(Boolean).join(" · "), state.toLowerCase(), ROUTER_STATES[state] || "warn");
 }
 
 const VIP_STATES = { announced: "ok", draining: "held", withdrawn: "held", not_announced: "bad" };

@@ -1,6 +1,6 @@
 // A row of the list: one virtual server.
 
-import { dress, h, hint, say, short } from "./dom.js";
+import { dress, h, hint, rate, say, short } from "./dom.js";
 import { option } from "./list.js";
 import { draw, spark } from "./spark.js";
 import { MARKS, counts, describeState, store } from "./store.js";
@@ -14,12 +14,13 @@ export function makeRow() {
     h("span", { class: "strip", "aria-hidden": "true" }),
     h("span", { class: "up" }, h("span"), h("small")),
     h("span", { class: "conns" }),
+    h("span", { class: "conns rate" }),
     spark(),
   );
 }
 
 export function showRow(element, service) {
-  const [mark, name, strip, up, conns, curve] = element.children;
+  const [mark, name, strip, up, conns, fresh, curve] = element.children;
   dress(mark, `mark ${service.state}`);
   say(name.children[0], service.where);
   const about = [service.protocol, service.scheduler, service.forwarding];
@@ -31,11 +32,13 @@ export function showRow(element, service) {
   say(up.children[0], service.up);
   say(up.children[1], ` / ${service.servers.length}`);
   say(conns, short(service.active));
+  say(fresh, rate(service.rate));
   draw(curve, store.curves.get(service.name) || []);
   element.setAttribute(
     "aria-label",
     `${service.protocol} ${service.where}, ${describeState(service)}, ${service.up} of ${service.servers.length} servers up, ` +
-      `${service.active === null ? "connections unknown" : `${service.active} connections`}`,
+      `${service.active === null ? "connections unknown" : `${service.active} connections`}` +
+      `${service.rate === null ? "" : `, ${rate(service.rate)} new a second`}`,
   );
 }
 

@@ -10,16 +10,26 @@ export const store = {
 
 /** Store a response of /v1/overview. */
 export function update(overview) {
+  const seconds = overview.at - store.at, earlier = store.byName;
   store.at = overview.at;
   store.summary = overview.summary;
   store.announcer = overview.announcer;
   store.vrrp = overview.vrrp?.instances || [];
   store.cluster = overview.cluster;
   store.services = overview.overview.map((row, place) => ({ ...row, name: row.service, place, ...stateOf(row), where: addressOf(row) }));
-  const before = store.curves;
   store.byName = new Map(store.services.map((service) => [service.name, service]));
-  store.curves = new Map(store.services.map((each) => [each.name, append(before.get(each.name) || [], each.active)]));
-  store.total = append(store.total, store.services.reduce((sum, each) => sum + (each.active || 0), 0));
+  for (const service of store.services) service.rate = rateOf(service, earlier.get(service.name), seconds);
+  if (!seconds) return; // a busy daemon repeats a response
+  const before = store.curves, known = store.services.filter((each) => each.rate !== null);
+  store.curves = new Map(store.services.map((each) => [each.name, append(before.get(each.name) || [], each.rate)]));
+  store.total = append(store.total, known.length ? known.reduce((sum, each) => sum + each.rate, 0) : null);
+}
+
+/** Return the new connections a second since the last response; null if that is unknown. */
+function rateOf(service, earlier, seconds) {
+  if (!earlier || service.connections === null || earlier.connections === null) return null;
+  if (!seconds) return earlier.rate;
+  return service.connections < earlier.connections ? null : (service.connections - earlier.connections) / seconds;
 }
 
 export function append(curve, value) {
@@ -77,7 +87,7 @@ const RANK = { bad: 0, warn: 1, held: 2, off: 3, ok: 4 };
 const ORDERS = {
   config: (a, b) => a.place - b.place,
   trouble: (a, b) => RANK[a.state] - RANK[b.state] || b.down - a.down || a.place - b.place,
-  connections: (a, b) => (b.active || 0) - (a.active || 0) || a.place - b.place,
+  connections: (a, b) => (b.active || 0) - (a.active || 0) || (b.rate || 0) - (a.rate || 0) || a.place - b.place,
   name: (a, b) => a.where.localeCompare(b.where, "en", { numeric: true }),
 };
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.language.diagnostics import ExitClass, Severity
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
@@ -73,12 +73,10 @@ def start_obstacle(options: Options, ready: LoadedConfig) -> str:
         fatal = [each for each in ready.diagnostics if each.exit_class in FATAL_CLASSES]
         # An error that keepalived survives, such as a misspelt block, can be the cause of the fatal one.
         causes = [*ready.errors[:1], *fatal[:1]] or ready.diagnostics[:1]
-        lines = "; ".join(dict.fromkeys(map(log.diagnostic_line, causes)))
+        lines = "; ".join(dict.fromkeys(map(_with_hint, causes)))
         return ready.why or f"there is no configuration to run: {lines}".removesuffix(": ")
     if options.strict and ready.errors:
-        return (
-            f"{len(ready.errors)} error(s) with --strict, the first: {log.diagnostic_line(ready.errors[0])}"
-        )
+        return f"{len(ready.errors)} error(s) with --strict, the first: {_with_hint(ready.errors[0])}"
     return ""
 
 
@@ -89,10 +87,14 @@ def new_problems(options: Options, before: LoadedConfig, ready: LoadedConfig) ->
     new = new_diagnostics(before.diagnostics, ready.diagnostics)
     errors = [diagnostic for diagnostic in new if diagnostic.severity is Severity.ERROR]
     if errors:
-        return f"{len(errors)} new error(s), the first: {log.diagnostic_line(errors[0])}"
+        return f"{len(errors)} new error(s), the first: {_with_hint(errors[0])}"
     return next(lost(before, ready), "") or next(
         (log.diagnostic_line(diagnostic) for diagnostic in new if diagnostic.code in LOSS_CODES), ""
     )
+
+
+def _with_hint(diagnostic: Diagnostic) -> str:
+    return ": ".join(filter(None, (log.diagnostic_line(diagnostic), diagnostic.label)))
 
 
 def lost(before: LoadedConfig, ready: LoadedConfig) -> Iterator[str]:
