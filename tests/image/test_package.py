@@ -125,7 +125,7 @@ def assert_unnoticed(step: dict[str, Any]) -> None:
 def test_the_demo_runs(machine: Path) -> None:
     """First on this machine's kernel; then on one with IPVS, which has no network to install anything."""
     here = run_in_tree(machine, DEMO)
-    shell = ("bash", "-ec", CHROOT, machine / "root", DEMO.splitlines()[-1])
+    shell = ("bash", "-ec", CHROOT, machine / "root", DEMO.rpartition("&& ")[2])
     environment = [f"{name}={value}" for name, value in ENVIRONMENT.items()]
     with_ipvs = subprocess.run(
         [ROOT / "tests/kernel/boot", "env", "-i", *environment, *shell],
