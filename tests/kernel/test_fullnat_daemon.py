@@ -20,12 +20,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lab import table
+from lab import firewall, table
 from lab.daemons import PreloadedKeepalivePy
 from lab.flows import Greeter, Load
 from lab.fullnat import LOCAL, VIP, Fullnat
 from lab.needs import lacking, without_nat_by_nftables
 
+from keepalive_py.kernel.codecs.nftables import TABLE
 from keepalive_py.lab.waiting import equal, eventually
 
 LACKING = lacking("nft", "ip", "ipvsadm") or without_nat_by_nftables()
@@ -115,7 +116,9 @@ class Story:
 
     def rules(self) -> dict[str, list[str]]:
         """The local addresses of each service, as nft tells them; nothing else is in our table."""
-        listed = json.loads(self.lab.node.output(["nft", "-j", "list", "ruleset"]))["nftables"]
+        if TABLE not in firewall.tables(self.lab.node):
+            return {}
+        listed = json.loads(self.lab.node.output(["nft", "-j", "list table inet keepalive_py"]))["nftables"]
         chains: dict[str, list[str]] = {}
         leads: dict[str, str] = {}
         for item in listed:
@@ -125,7 +128,7 @@ class Story:
                 protocol = item["map"]["name"].rstrip("46").upper()
                 for key, verdict in item["map"].get("elem", []):
                     address, port = key["concat"]
-                    leads[f"{protocol} {_end(address, port)}"] = verdict["goto"]["target"]
+                    leads[f"{protocol} {_end(address, port)}"] = verdict["jump"]["target"]
         for chain in chains.keys() - set(leads.values()):
             leads[f"{chain}, to which nothing leads"] = chain
         return {service: sorted(chains[chain]) for service, chain in leads.items()}
@@ -213,8 +216,9 @@ class Story:
     def it_is_killed_and_started(self) -> None:
         self.daemon.end(signal.SIGKILL)
         self.load.lives()
-        # Without the elements that packets add.
-        listing = ["sh", "-c", "nft -a --terse list ruleset; nft -a list table inet keepalive_py"]
+        # Without the elements that packets add, and the table that has lost its owner.
+        ruleset = "nft -a --terse list ruleset | sed '/^table .*flush_guard/,/^}/d'"
+        listing = ["sh", "-c", f"{ruleset}; nft -a list table inet keepalive_py"]
         rules = self.lab.node.output(listing)
         self.start()
         assert self.lab.node.output(listing) == rules, "the same, not equal ones"

@@ -69,7 +69,7 @@ def use(group: str, protocol: str, server: str, more: str = "") -> str:
 
 def ruleset(namespace: Namespace) -> list[str]:
     """What `nft` lists; of maps and of chains the order in which they were made is no matter."""
-    text = re.sub(r"packets \d+ bytes \d+", "", namespace.output(["nft", "list", "ruleset"]))
+    text = re.sub(r'packets \d+ bytes \d+| comment "\w+"', "", namespace.output(["nft", "list", "ruleset"]))
     return sorted(line.strip(" \t,}{") for line in text.replace("elements = {", "\n").splitlines())
 
 

@@ -5,14 +5,19 @@ import socket
 import struct
 import threading
 import time
+from ipaddress import ip_network
+
+import pytest
 
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import INPUT, PREROUTING, Hook
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.nft_objects import FORWARD, INPUT, POSTROUTING, PREROUTING, Hook
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, TABLE
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Family, Protocol
 from keepalive_py.wire.icmp import checksum
 from lab import firewall
-from lab.chain import CLIENT, PORT, SERVERS, VIP, VIP2, ask, service
+from lab.chain import CLIENT, LOCAL, PORT, SERVERS, VIP, VIP2, ask, service
 
 PERSISTENT = "persistence_timeout 300"
 TCP4 = rule.only(Family.INET, Protocol.TCP)
@@ -24,6 +29,14 @@ def is_ipvs(chain):
 
 def to_port(port):
     return TCP4 + rule.load(rule.DESTINATION_PORT) + rule.compare(port.to_bytes(2))
+
+
+def answer_to(flow, datagram=b"?"):
+    try:
+        flow.send(datagram)
+        return flow.recv(200)
+    except OSError:
+        return None
 
 
 def send_stray(chain, host, asked):
@@ -58,9 +71,8 @@ def test_a_segment_beyond_the_window_ends_no_connection(chain):
 
 
 def test_firewall_reloads_cost_no_connection_and_move_no_client(chain):
-    method = "NAT" if is_ipvs(chain) else "FNAT"
     clients = chain.add_clients(4, range(16, 23))
-    chain.run(service(4, 80, PERSISTENT, method=method))
+    chain.run(service(4, 80, PERSISTENT))
     everything = firewall.tables(chain.node)
     connections = [chain.connect(source=(each, 0)) for each in clients]
     servers = [ask(each)[0] for each in connections]
@@ -89,6 +101,70 @@ def test_firewall_reloads_cost_no_connection_and_move_no_client(chain):
     assert [ask(each)[0] for each in connections] == servers
 
 
+def test_every_table_is_back_after_a_firewall_reload(chain):
+    router = "vrrp_instance V {\ninterface up\nvirtual_router_id 9\nadvert_int 0.05\nversion 3\nno_accept\n"
+    router += "virtual_ipaddress {\n10.2.0.77\n}\n}\n"
+    group = f"global_defs {{\nnftables_ipvs\n}}\nvirtual_server_group g {{\n{VIP2[4]} 80\n}}\n"
+    chain.run(router, group, service(), service(head="group g", method="NAT"))
+    wanted = {"keepalived", TABLE, "keepalived_ipvs" if is_ipvs(chain) else SERVICES_TABLE}
+    equal(lambda: wanted & firewall.tables(chain.node), wanted, within=20, what="the tables")
+    everything = firewall.tables(chain.node)
+    firewall.flush_ruleset(chain.node)
+    equal(
+        lambda: firewall.tables(chain.node), everything, within=4, what="the tables"
+    )  # before any poll of 5 s
+    assert ask(chain.connect(VIP2[4]))
+
+
+def test_fragments_and_errors_of_icmp_pass(chain):
+    """The servers' link takes less than the client's, and their second port is closed."""
+    small = [(chain.back, "down"), (chain.server, "up")]
+    for host, link in small:
+        host.request("link", "set", index=host.index(link), mtu=1300)
+    kinds = [(version, 80 + at, method) for version in (4, 6) for at, method in enumerate(("NAT", "FNAT"))]
+    chain.run(
+        *(service(version, port, method=method) for version, port, method in kinds),
+        *(service(version, port, method=method, protocol="UDP") for version, port, method in kinds),
+        *(
+            service(version, port + 2, method=method, protocol="UDP", to_port=9)
+            for version, port, method in kinds
+        ),
+    )
+    for version, port, _ in kinds:
+        stream = chain.connect(VIP[version], port)
+        stream.sendall(bytes(20_000))
+        assert stream.recv(1).decode() in SERVERS
+        flow = chain.connect(VIP[version], port, "UDP")
+        flow.settimeout(0.5)
+        eventually(lambda flow=flow: answer_to(flow, bytes(5000)), within=20, what="an answer to fragments")
+        with pytest.raises(ConnectionRefusedError):
+            ask(chain.connect(VIP[version], port + 2, "UDP"))
+
+
+def test_the_rules_of_a_container_runtime_and_masquerading_change_nothing(chain):
+    """It drops what is forwarded, but for the operator's exception, and translates its own networks."""
+    is_known = rule.lacks_bits(rule.STATE, rule.STATE_NEW | rule.STATE_INVALID) + rule.ACCEPT
+    to_servers = rule.goes_to(ip_network("10.4.0.0/24"))
+    masquerade = nft.expression(
+        "immediate", dreg=rule.REGISTER, data=nft.DATA(value=socket.inet_aton("10.3.0.1"))
+    )
+    masquerade += rule.translate_source(Family.INET)
+    published = to_port(8080) + firewall.translate_to(socket.inet_aton(SERVERS["c"][4]), PORT)
+    firewall.add_rules(chain.node, Hook("nat", PREROUTING, -100), published, table="published")
+    firewall.add_rules(chain.node, Hook("filter", FORWARD, 0), is_known, to_servers + rule.ACCEPT, rule.DROP)
+    firewall.add_rules(
+        chain.node,
+        Hook("nat", POSTROUTING, 100),
+        rule.goes_to(ip_network("172.17.0.0/16")) + masquerade,
+        table="nat",
+    )
+    chain.run(service(4, 80, method="NAT"), service(4, 81))
+    assert ask(chain.connect(port=8080))[0] == "c"
+    assert [ask(chain.connect(port=port))[1] for port in (80, 81)] == [CLIENT[4], LOCAL[4]]
+    firewall.add_rules(chain.node, Hook("nat", POSTROUTING, 110), to_servers + masquerade, table="nat")
+    assert [ask(chain.connect(port=port))[1] for port in (80, 81)] == ["10.3.0.1", LOCAL[4]]
+
+
 def test_persistence_lasts_while_a_client_is_busy_but_not_through_a_drain(chain):
     chain.run(service(4, 80, "persistence_timeout 3", method="NAT"))
     first, end = chain.connect(), time.monotonic() + 4
@@ -109,14 +185,7 @@ def test_a_flow_that_is_older_than_its_service_is_served(chain):
     early.send(b"?")
     early.settimeout(0.2)
     chain.run(service(4, 53, protocol="UDP"))
-
-    def is_answered():
-        try:
-            return ask(early)
-        except OSError:
-            return None
-
-    eventually(is_answered, within=20, what="an answer")
+    eventually(lambda: answer_to(early), within=20, what="an answer")
 
 
 def test_rules_that_only_ipvs_meets_are_named(chain):
@@ -154,11 +223,21 @@ def test_rules_that_only_ipvs_meets_are_named(chain):
 def test_settings_that_only_ipvs_follows_are_named(chain):
     group = "global_defs {\nnftables_ipvs\n}\n"
     group += f"virtual_server_group g {{\n{VIP[4]} {PORT}\n{VIP2[4]} {PORT}\n}}\n"
-    chain.run(group, service(4, 0, PERSISTENT, head="group g", method="NAT"), service(4, 21, method="NAT"))
+    chain.run(
+        group,
+        service(4, 0, PERSISTENT, head="group g", method="NAT"),
+        service(4, 21, method="NAT"),
+        service(4, 53, "ops", method="NAT", protocol="UDP"),
+    )
     named = chain.problems().get("setting_substituted", "")
     if is_ipvs(chain):
         assert named == ""
         assert ask(chain.connect(VIP[4], PORT))[0] == ask(chain.connect(VIP2[4], PORT))[0]
+        flow = chain.open(chain.client, 4, "UDP")  # without a connection in IPVS, answers keep their source
+        for _ in SERVERS:
+            flow.sendto(b"?", (VIP[4], 53))
+        assert {flow.recv(1).decode() for _ in SERVERS} == set(SERVERS)
     else:
         assert "FTP" in named
+        assert "ops has no effect" in named
         assert "each address and port of a group" in named

@@ -242,3 +242,17 @@ def test_a_deleted_table_is_restored_and_its_connections_go_on(chain):
     wait_for_servers(chain, 3)
     assert ask(connection) == before
     assert chain.shares(3) == dict.fromkeys("abc", 1)
+
+
+def test_the_counters_of_removed_servers_go_but_stay_in_those_of_their_service(chain):
+    def counted():
+        with contextlib.closing(NamedTable(SERVICES_TABLE, str(chain.node.path))) as table:
+            sizes = [len(table.counters(f"{name}_udp4")) for name in ("connections", "packets")]
+        counters = json.loads(chain.ctl("table", "--json"))[0]["counters"]
+        return sizes, counters["connections"], counters["packets_out"]
+
+    chain.run(service(protocol="UDP"))
+    assert chain.shares(6, protocol="UDP") == dict.fromkeys("abc", 2)
+    for names, elements in (("ab", 3), ("a", 2)):
+        chain.run(service(protocol="UDP", weights=dict.fromkeys(names, 1)))
+        equal(counted, ([elements, 2 * elements], 6, 6), within=30, what="the counters")

@@ -4,8 +4,10 @@ import contextlib
 import tempfile
 from pathlib import Path
 
+from lab import firewall
 from lab.chain import VIP, Chain, ask, service
 
+from keepalive_py.dataplane.nftables import FLOW_TABLE
 from keepalive_py.lab import daemons
 from keepalive_py.lab.waiting import equal, eventually
 
@@ -19,6 +21,8 @@ with tempfile.TemporaryDirectory() as home, contextlib.closing(Chain(Path(home),
         connection = chain.connect(vip)
         assert len({tuple(ask(connection)) for _ in range(5)}) == 1
     assert chain.node.output(["cat", "/proc/net/nf_conntrack"]).count("[OFFLOAD]") == 2
+    firewall.flush_ruleset(chain.node)
+    eventually(lambda: FLOW_TABLE in firewall.tables(chain.node), within=60, what="the flowtable")
     print("offloaded", flush=True)
     assert chain.daemon.stop() == 0
 

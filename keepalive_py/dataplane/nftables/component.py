@@ -29,6 +29,7 @@ from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 
 CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces and a deleted flowtable
+RETRY_INTERVAL: Final = 10.0  # s after the kernel has refused it
 NEEDS: Final = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
 
 
@@ -78,7 +79,7 @@ class NftablesOptions(Component):
 
     async def _keep(self, block: Flowtable, rules: Objects) -> None:
         while True:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(CHECK_INTERVAL if self._written else RETRY_INTERVAL)
             with log.guard(self.name):
                 await self._update(block, rules)
 
@@ -105,6 +106,7 @@ class NftablesOptions(Component):
         with contextlib.closing(NamedTable(FLOW_TABLE)) as table:
             if (state := (wanted, table.generation())) != self._written:
                 try:
+                    self._written = None
                     table.keep(wanted)
                 except TableMissing:
                     raise FeatureMissing("the flowtable", NEEDS) from None

@@ -184,7 +184,7 @@ class DestinationNat:
                 self._removed |= removed
                 self._added |= added
             raise
-        if any(key not in table for key, _ in removed):
+        if removed:
             with self._table_lock:
                 self.table.prune_counters()
 

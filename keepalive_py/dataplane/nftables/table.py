@@ -17,6 +17,7 @@ from keepalive_py.dataplane.nftables.former_clients import FormerClients
 from keepalive_py.dataplane.nftables.reading import Contents, contents_of
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.errors import FeatureMissing, KernelError
+from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
 from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Objects
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
@@ -209,10 +210,26 @@ class ServiceTable(NamedTable):
                             raise
 
     def prune_counters(self) -> None:
-        """Delete the counters of services that were removed."""
+        """Delete the counters of services and servers that were removed. A service keeps the sum of its
+        former servers, as that of a server whose address is 0."""
         for kind in self.contents.kinds:
-            kept = {kind.encode(key) for key in self.contents.services if kind_of(key) is kind}
+            start, end, kept = kind.key_length, length_of(kind.counted), set[bytes]()
+            for service, placed in self.contents.services.items():
+                if kind_of(service) is kind:
+                    targets = (
+                        bytes(end),
+                        *(services.target_of(service, each) for each in placed.entry.destinations),
+                    )
+                    kept.update((kind.encode(service) + target)[:end] for target in targets)
             for name in (kind.connections, kind.packets):
-                stale = [key for key in self.counters(name) if key[: kind.key_length] not in kept]
-                for message in self.codec.delete_elements(name, stale):
-                    self._write([message])
+                found = self.counters(name)
+                stale = [key for key in found if key[:end] not in kept]
+                for at in range(0, len(stale), MAX_ELEMENTS):
+                    keys, sums = stale[at : at + MAX_ELEMENTS], dict[bytes, tuple[int, int]]()
+                    for key in keys:
+                        if (former := key[:start] + bytes(end - start) + key[end:])[:end] in kept:
+                            packets, octets = sums.get(former) or found.get(former, (0, 0))
+                            sums[former] = packets + found[key][0], octets + found[key][1]
+                    deletion = self.codec.delete_elements(name, [*keys, *filter(found.__contains__, sums)])
+                    self._write([*deletion, *self.codec.add_counters(name, sums)])
+                    found |= sums

@@ -56,8 +56,7 @@ class SessionRules(Component):
             if not self._is_active:
                 return
             if not self._is_needed(config):
-                if self._dataplane.name != IPVS:
-                    await asyncio.to_thread(run_in, self._namespace, remove_orphaned_guard)
+                await asyncio.to_thread(run_in, self._namespace, remove_orphaned_guard)
                 return
             self._writer = RuleWriter(in_ipvs=self._dataplane.name == IPVS)
             self._task = asyncio.get_running_loop().create_task(self._keep(), name=self.name)

@@ -1,16 +1,18 @@
-"""What bridges the time from a `flush ruleset` until the nftables dataplane has its tables again. Pure.
+"""What bridges the time from a `flush ruleset` until the dataplane has its tables again. Pure.
 
 The daemon owns this table, so a flush spares it. The others cannot be owned: they outlive the daemon.
 
 - Its chains keep NAT and conntrack switched on, so open connections are translated as before.
-- It drops the first packets that no service has taken. The client repeats them, and gets no reset.
-- It has a copy of the persistent clients, from which `nftables.table` fills their maps again.
+- It drops the first packets that no service has taken, or that have got no local address. The client repeats
+  them, and gets no reset.
+- For the nftables dataplane it has a copy of the persistent clients, from which their maps are filled again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from keepalive_py.dataplane.fullnat.snat_table import SOURCE_HOOK
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
@@ -19,16 +21,24 @@ from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Cha
 from keepalive_py.plan.table import ServiceKey
 
 
-def table(services: Iterable[ServiceKey], persistent: Mapping[ServiceKey, int]) -> Objects:
-    """`persistent` has the `persistence_timeout` of services."""
+def table(
+    services: Iterable[ServiceKey], persistent: Mapping[ServiceKey, int], pooled: Iterable[ServiceKey]
+) -> Objects:
+    """`services` are those of the nftables dataplane, and `persistent` has their `persistence_timeout`.
+    `pooled` are the services with local addresses."""
     built = Objects()
+    if untranslated := tuple(
+        rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.is_in(name) + rule.DROP
+        for kind, name in add_service_sets(built, "pooled", pooled)
+    ):
+        built.chains["source"] = Chain(untranslated, SOURCE_HOOK._replace(priority=SOURCE_HOOK.priority + 1))
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
     waiting = tuple(
         rule.only(kind.family, protocol) + is_new + rule.load(*kind.in_packet) + rule.is_in(name) + rule.DROP
         for kind, name in add_service_sets(built, "services", services)
         for protocol in kind.protocols
     )
-    for name, hook in (("prerouting", objects.PREROUTING), ("output", objects.OUTPUT)):
+    for name, hook in (("prerouting", objects.PREROUTING), ("output", objects.OUTPUT)) if waiting else ():
         built.chains[name] = Chain(waiting, Hook("nat", hook, BALANCE_PRIORITY + 1))
     copying = []
     for seconds in sorted(set(persistent.values())):

@@ -23,7 +23,7 @@ from keepalive_py.dataplane.session_rules import (
 )
 from keepalive_py.kernel.codecs.nft_frame import has_port
 from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.net import Address, Endpoint, Protocol
+from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -45,7 +45,8 @@ class Needs:
         self.nat_servers: set[Endpoint] = set()
         self.persistent: dict[ServiceKey, int] = {}
         self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
-        self._groups: set[str | None] = set()
+        self._pooled: list[ServiceKey] = []  # with local addresses of their family
+        self._groups: dict[str | None, set[Family]] = {}
         services = [
             (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
         ]
@@ -64,10 +65,13 @@ class Needs:
         elif methods and not methods & OWN_PORT:
             self.direct += keys
         if is_fullnat and vs.local_address_group not in self._groups:
-            self._groups.add(vs.local_address_group)
             local = local_addresses(vs, self._config)
+            self._groups[vs.local_address_group] = set(map(family_of, local))
             self.routed.update(each for each, link in local.items() if not link)
             self.local.update(local)
+        self._pooled += (
+            key for key in keys if is_fullnat and key.family in self._groups[vs.local_address_group]
+        )
         if not self._in_ipvs and not is_fullnat and (vs.protocol is Protocol.TCP or vs.only_marks):
             self.nat_servers.update(server.endpoint for server in vs.real_servers)
         for key in keys if vs.persistence_timeout else ():
@@ -100,8 +104,9 @@ class Needs:
         tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
         tracked = [key for key in tracked if key not in self._mixed]
         tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers)
-        if not self._in_ipvs and not settings.nftables_unowned:
-            tables[FLUSH_GUARD] = flush_guard.table(self.translated, self.persistent)
+        if not settings.nftables_unowned:
+            guarded = ((), {}, self._pooled) if self._in_ipvs else (self.translated, self.persistent, ())
+            tables[FLUSH_GUARD] = flush_guard.table(*guarded)
         if self.shared:
             tables[SHARED] = shared_servers.table(self.shared, ipvs.tcp)
         replication = session_replication_of(self._config.extensions)

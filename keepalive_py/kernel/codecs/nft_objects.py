@@ -176,6 +176,14 @@ class TableCodec:
         items = [_element(key, value, timeout=left.to_bytes(8)) for key, value, left in elements]
         return self._listed(nft.NEW_ELEMENT, name, items)
 
+    def add_counters(self, name: str, counters: Mapping[bytes, Sequence[int]]) -> Iterator[bytes]:
+        """Encode elements of a set with their packets and bytes."""
+        items = []
+        for key, (packets, octets) in counters.items():
+            values = nft.EXPRESSIONS["counter"](packets=packets.to_bytes(8), bytes=octets.to_bytes(8))
+            items.append(_element(key, b"", expr=nft.EXPRESSION(name="counter", data=values)))
+        return self._listed(nft.NEW_ELEMENT, name, items)
+
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
         return self._elements(nft.DELETE_ELEMENT, name, dict.fromkeys(keys, MEMBER))
 

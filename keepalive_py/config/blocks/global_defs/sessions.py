@@ -27,7 +27,7 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Do without the owned table that carries the nftables dataplane through `nft flush ruleset`.",
+        doc="Do without the owned table that carries FULLNAT and nftables' NAT through `nft flush ruleset`.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",
