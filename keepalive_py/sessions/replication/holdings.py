@@ -22,7 +22,13 @@ from keepalive_py.net import Protocol
 
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
+HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_WAIT")))
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
+CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
+# A flow with more time left is a copy. This is half of a copy's life: with more, two old copies would pass for
+# used and renew each other for ever.
+MAX_UDP_TIME: Final = 450  # s
+ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
 
 Entries = Mapping[Record, int]  # of the kernel's table, each with the seconds until it expires
 
@@ -35,18 +41,18 @@ class Timeouts:
     copy: int
     tcp: Mapping[int, int]
     unacknowledged: int
-    udp: int
 
     def is_used(self, record: Record, left: int) -> bool:
-        return left > self.copy if record[0] == Protocol.TCP else left <= self.udp
+        return left > self.copy if record[0] == Protocol.TCP else left < MAX_UDP_TIME
 
     def idle_time(self, record: Record, left: int) -> float:
         """Return the seconds since the last packet, rounded up; infinity for a copy."""
         if record[0] != Protocol.TCP:
             return 0.0 if self.is_used(record, left) else math.inf
-        full = self.tcp.get(record[-1], 0)
         if record[-1] == ESTABLISHED and not self.is_used(record, left):
-            full = self.unacknowledged
+            # It awaits an acknowledgement, or is a copy: an old one passes through the same seconds.
+            return self.unacknowledged - left if 0 <= self.unacknowledged - left < ACK_TIME else math.inf
+        full = self.tcp.get(record[-1], 0)
         return full - left if left <= full else math.inf
 
 
@@ -100,11 +106,12 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
 
 
 def split_by_use(held: Entries, timeouts: Timeouts, age: float) -> tuple[list[Record], list[Record]]:
-    """Take the entries of connections that are said to have ended `age` seconds ago. Return the open ones to
-    delete, and those that had a packet since: the report was wrong, or the ports are in use again."""
+    """Take the entries of connections that are said to have ended `age` seconds ago. Return those to
+    delete, and those that had a packet since: the report was wrong, or the ports are in use again. A closed
+    entry stays, because it keeps the server's ends from being used too soon."""
     ended: list[Record] = []
     alive: list[Record] = []
     for record, left in held.items():
-        if is_open(record):
+        if record[-1] not in CLOSED_STATES:
             (ended if timeouts.idle_time(record, left) >= age else alive).append(record)
     return ended, alive

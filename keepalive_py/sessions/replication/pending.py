@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice, repeat
 from typing import Final, NamedTuple
 
@@ -36,10 +36,10 @@ class MissedEnds:
             for ends in list(islice(self._ended, len(self._ended) - MAX_MISSED)):
                 del self._ended[ends]
 
-    def discard(self, opened: Sequence[Record]) -> None:
-        """Forget those whose ports a new connection has."""
-        for ends in extract_server_ends(opened) if self._ended else ():
-            self._ended.pop(ends, None)
+    def discard(self, opened: Sequence[Record]) -> list[Record]:
+        """Forget those whose ports a new connection has, and return these connections."""
+        pairs = zip(extract_server_ends(opened), opened, strict=True) if self._ended else ()
+        return [record for ends, record in pairs if self._ended.pop(ends, None) is not None]
 
     def clear(self) -> None:
         self._ended.clear()
@@ -60,12 +60,15 @@ class PendingChanges:
         self.copy_after = copy_after
         self._opened: dict[Ends, tuple[float, Record]] = {}  # with the time when it is due, in that order
         self._shared: set[Ends] = set()  # those of them that a member has already
+        self._offered: deque[set[Ends]] = deque([set()], maxlen=2)  # to members, since each of two updates
         self._ended: deque[tuple[float, set[Ends], set[Ends]]] = deque()  # due, closed, abandoned
 
     def exclude_new(self, records: Sequence[Record]) -> list[Record]:
-        """Return the connections that are not held back."""
+        """Return the connections that are not held back, for a member."""
         pairs = zip(extract_server_ends(records), records, strict=True)
-        return [record for ends, record in pairs if ends not in self._opened]
+        older = {ends: record for ends, record in pairs if ends not in self._opened}
+        self._offered[-1].update(older)
+        return list(older.values())
 
     @property
     def has_new(self) -> bool:
@@ -76,14 +79,21 @@ class PendingChanges:
         new = extract_server_ends(events.opened)
         self._opened.update(zip(new, zip(repeat(now + self.copy_after), events.opened), strict=True))
         if in_use := set(new):
-            for _, closed, abandoned in self._ended:
-                closed.difference_update(closed & in_use)
-                abandoned.difference_update(abandoned & in_use)
+            self._shared.update(*(in_use & offered for offered in self._offered))
+            for _, *batches in self._ended:
+                for lingering in batches:
+                    reused = lingering & in_use  # its end stands for that of the earlier one
+                    lingering.difference_update(reused)
+                    self._shared |= reused
         self._ended.append((now + LINGER_TIME, self.drop(events.closed), self.drop(events.abandoned)))
+        self._offered.append(set())
 
-    def share(self, records: Collection[Record]) -> None:
-        """Note that a member has asked for these connections, so it must learn of their end."""
-        self._shared |= self._opened.keys() & extract_server_ends(records)
+    def share(self, records: Sequence[Record]) -> None:
+        """Note that a member has these connections, so it must learn of their end. Their begin may not have
+        been reported yet."""
+        found = extract_server_ends(records)
+        self._shared |= self._opened.keys() & found
+        self._offered[-1].update(found)
 
     def drop(self, ended: Sequence[Ends]) -> set[Ends]:
         """Do not copy these connections. Return those that other nodes may have."""

@@ -19,7 +19,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
-from keepalive_py.sessions.replication.holdings import buddy_of, is_open, keeps_copies
+from keepalive_py.sessions.replication.holdings import CLOSED_STATES, buddy_of, is_open, keeps_copies
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     TIME,
@@ -60,7 +60,7 @@ class Replicator:
         self.counters: Counter[str] = Counter(refused=0)
         self._loop = asyncio.get_running_loop()
         self._table = table
-        self._pending = PendingChanges(settings.copy_after)
+        self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
         self._keeper = Keeper(table, self._pending, self.counters)
         self._disputed: list[Ends] = []  # those of the keeper, after the members have deleted their copies
         self._missed = missed or MissedEnds()
@@ -69,6 +69,7 @@ class Replicator:
         self._purge = asyncio.Event()
         self._server = ReplicationServer(settings, listening, self._keeper, self.counters)
         self._virtual = {address for address, _, _ in settings.services}
+        self._local = frozenset(settings.local_addresses)
         self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._retry: asyncio.TimerHandle | None = None
@@ -130,7 +131,7 @@ class Replicator:
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
                 events, has_overflowed = await self._table.read_events(self._virtual)
-                self._missed.discard(events.opened)
+                self._pending.share(self._missed.discard(events.opened))
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
                 self._copy_disputed()
@@ -149,8 +150,11 @@ class Replicator:
         opened, closed, abandoned = self._pending.take(due)
         self.counters["ended"] += len(closed) + len(abandoned)
         self._send_to_all(encode_records(Kind.ENDED, closed))
+        if self._local:  # an entry that saw only the server's FIN would take the port's next SYN astray
+            for size, body in join_records(set(closed).difference(select_destinations(closed, self._local))):
+                self._keeper.forget_idle(size, body, LINGER_TIME)
         for size, body in join_records(abandoned):
-            self._send_ended_before(size, body, LINGER_TIME)
+            self._end_everywhere(size, body, LINGER_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
         self._recent.append(([*closed, *abandoned], self._loop.time() - LINGER_TIME))
         if not self._are_all_connected():
@@ -162,7 +166,9 @@ class Replicator:
             for peer in self._peers:
                 peer.send(listed)
 
-    def _send_ended_before(self, size: int, ends: bytes, age: float) -> None:
+    def _end_everywhere(self, size: int, ends: bytes, age: float) -> None:
+        """This node may have them as open, too: it got them back, or conntrack has doubted their reset."""
+        self._keeper.forget_idle(size, ends, age)
         for peer in self._peers:
             if peer.has_welcomed:
                 peer.send([encode(Kind.ENDED_BEFORE, size, TIME.pack(age) + ends)])
@@ -226,7 +232,7 @@ class Replicator:
             records = decode_records(size, body)
             for record, ends in zip(records, extract_server_ends(records), strict=True):
                 idle_time = self._table.timeouts.idle_time(record, closed[record])
-                if idle_time < math.inf:
+                if record[-1] in CLOSED_STATES and idle_time < math.inf:
                     self._missed.add([ends], self._loop.time() - idle_time)
             self._send_to_all(encode_records(Kind.FIND, extract_ends(records)))
             await asyncio.sleep(PURGE_PAUSE)
@@ -235,9 +241,7 @@ class Replicator:
         self._note_missed()
         for ended_at, ends in self._missed.by_time().items():
             for size, body in join_records(ends):
-                age = self._loop.time() - ended_at
-                self._keeper.forget_idle(size, body, age)
-                self._send_ended_before(size, body, age)
+                self._end_everywhere(size, body, self._loop.time() - ended_at)
                 await asyncio.sleep(PURGE_PAUSE)
 
     async def _copy_repeatedly(self) -> None:

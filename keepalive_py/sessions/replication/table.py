@@ -28,8 +28,7 @@ from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, 
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.sessions import kernel as sessions
-from keepalive_py.sessions.replication.holdings import CLOSED_STATES, ESTABLISHED, OPEN_STATES, Timeouts
-from keepalive_py.sessions.replication.messages import MAX_RECORDS
+from keepalive_py.sessions.replication.holdings import CLOSING_STATES, ESTABLISHED, OPEN_STATES, Timeouts
 from keepalive_py.sessions.replication.pending import Events
 from keepalive_py.sessions.replication.rules import (
     ENDED_GROUP,
@@ -47,7 +46,6 @@ MAX_QUEUED_EVENTS: Final = 2 * EVENT_QUEUE_BYTES // 512
 EVENT_BATCH_SIZE, LOG_BATCH_SIZE = 1000, 50  # datagrams that take about 3 ms
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
-MAX_UDP_TIME: Final = 600  # s; a UDP flow that has more left is a copy, whatever the timeout of UDP is
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
@@ -115,19 +113,19 @@ class ConnectionTable:
             record, timeout = _decode(view, OPEN_STATES)
             if record:
                 (used if self.timeouts.is_used(record, timeout) else copies).append(record)
-            if len(used) + len(copies) == MAX_RECORDS:
-                yield used, copies
-                used, copies = [], []
             if not number % ENTRY_BATCH_SIZE:
+                if used or copies:  # before other tasks can learn of their end
+                    yield used, copies
+                    used, copies = [], []
                 await asyncio.sleep(0)
         yield used, copies
 
     async def read_closed(self, virtual: Container[bytes], limit: int) -> dict[Record, int]:
-        """Return the closed connections to these addresses that the kernel still has, with their timeouts.
+        """Return the closing connections to these addresses that the kernel still has, with their timeouts.
         Other tasks run in between. Raises KernelError."""
         closed: dict[Record, int] = {}
         for number, view in enumerate(sessions.entries(), 1):
-            record, timeout = _decode(view, CLOSED_STATES)
+            record, timeout = _decode(view, CLOSING_STATES)
             if record and len(closed) < limit and select_destinations([record], virtual):
                 closed[record] = timeout
             if not number % ENTRY_BATCH_SIZE:
@@ -213,9 +211,8 @@ def _read_timeouts() -> Timeouts:
     def read(name: str) -> int:
         return int(read_setting(f"/proc/sys/net/netfilter/nf_conntrack_{name}"))
 
-    tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in (ESTABLISHED, *CLOSED_STATES)}
-    udp = min(read("udp_timeout_stream"), MAX_UDP_TIME)
-    return Timeouts(sessions.copy_time(), tcp, read("tcp_timeout_unacknowledged"), udp)
+    tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in (ESTABLISHED, *CLOSING_STATES)}
+    return Timeouts(sessions.copy_time(), tcp, read("tcp_timeout_unacknowledged"))
 
 
 def _decode(view: memoryview, states: Container[int] = range(256)) -> tuple[Record, int]:
