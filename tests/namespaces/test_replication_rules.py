@@ -21,10 +21,11 @@ def test_they_return_after_a_flush(tmp_path):
 
         def listed():
             is_there = rules.NAME in firewall.tables(chain.node)
-            return is_there and chain.node.output(["nft", f"list table {rules.TABLE}"])
+            return is_there and chain.node.output(["nft", f"list table inet {rules.NAME}"])
 
         chain.run(f"session_replication {{\n{lines}}}\n", service())
         written = eventually(listed, within=60, what=chain.daemon.tail)
-        for command in ("flush ruleset", f"flush chain {rules.TABLE} prerouting"):
+        chain.node.output(["nft", "--check", "-f", "-"], stdin=f"delete table inet {rules.NAME}\n{written}")
+        for command in ("flush ruleset", f"flush chain inet {rules.NAME} prerouting"):
             chain.node.output(["nft", command])
             equal(listed, written, within=30, what=chain.daemon.tail)

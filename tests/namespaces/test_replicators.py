@@ -18,6 +18,7 @@ from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
@@ -55,7 +56,8 @@ class Node:
             address, MEMBERS, PORT, str(certificate), str(key), "", services, (), (), 0.0, b""
         )
         self.namespace = Namespace(address)
-        self.namespace.output(["nft", "-f", "-"], stdin=rules.ruleset(self.settings))
+        with contextlib.closing(NamedTable(rules.NAME, str(self.namespace.path))) as kernel:
+            kernel.keep(rules.table(self.settings))
         self.namespace.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)
         self.table = self.namespace.call(ConnectionTable)
 

@@ -72,7 +72,7 @@ SOURCE_PORT, DESTINATION_PORT = (payload(TRANSPORT_HEADER, offset, 2, TYPE_PORT)
 ENDS: Final = {
     family: (SOURCE[family], SOURCE_PORT, DESTINATION[family], DESTINATION_PORT) for family in Family
 }
-TCP_FLAGS: Final = payload(TRANSPORT_HEADER, 13, 1)
+SEQUENCE, TCP_FLAGS = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER), payload(TRANSPORT_HEADER, 13, 1)
 MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
 INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) for key in (4, 5))
 IS_TRACED, FAMILY, PROTOCOL = (_keyed("meta", key, 1) for key in (12, 15, 16))

@@ -15,16 +15,12 @@ from functools import lru_cache, reduce
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP
-from keepalive_py.kernel.codecs.nft_expressions import (
-    OBJECT_TIMEOUTS,
-    TYPE_INTEGER,
-    Field,
-    length_of,
-    verdict_data,
-)
+from keepalive_py.kernel.codecs.nft_expressions import TYPE_INTEGER, Field, length_of, verdict_data
 from keepalive_py.kernel.codecs.nftables import DATA, ELEMENT, Fields, Nested, Value, list_of, text_of
+from keepalive_py.net import Family
 
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
 SET_ANONYMOUS, SET_CONSTANT, SET_INTERVAL, SET_MAP = 0x1, 0x2, 0x4, 0x8
@@ -36,6 +32,14 @@ MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
 SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
+# The numbers of nft(8) for a kind of expression, and its arguments: of `payload` the header and its field.
+CONCATENATION: Final = 13
+TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
+    SLOT: (23, 0, 2, 0), rule.SEQUENCE: (7, 8, 3), rule.SOURCE_PORT: (7, 11, 1),
+    rule.DESTINATION_PORT: (7, 11, 2), rule.SOURCE[Family.INET]: (7, 12, 11),
+    rule.DESTINATION[Family.INET]: (7, 12, 12), rule.SOURCE[Family.INET6]: (7, 13, 8),
+    rule.DESTINATION[Family.INET6]: (7, 13, 9),
+}  # fmt: skip
 
 # What an element has beside its key: the value (bytes), the chain to jump to (str) or b""; and its comment.
 Content = tuple[bytes | str, str]
@@ -153,8 +157,8 @@ class TableCodec:
                 yield self._message(nft.NEW_CHAIN, nft.CHAIN(name=name) + _encode_hook(chain.hook))
         # Rules come first: for each new rule the kernel checks all elements of its maps.
         for name, chain in new.chains.items():
-            for rule in chain.rules if old.chains.get(name) != chain else ():
-                body = nft.RULE(chain=name, expressions=Nested(rule), userdata=_comment(digest(rule)))
+            for each in chain.rules if old.chains.get(name) != chain else ():
+                body = nft.RULE(chain=name, expressions=Nested(each), userdata=_comment(digest(each)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
         for name, elements in later.items():
             if known := old.elements.get(name):
@@ -204,8 +208,8 @@ class TableCodec:
         return nft.message(kind, flags, self._table + body, self._family)
 
 
-def digest(rule: bytes) -> str:
-    return f"{zlib.crc32(rule):08x}"
+def digest(expressions: bytes) -> str:
+    return f"{zlib.crc32(expressions):08x}"
 
 
 def _user_data(kind: int, *parts: bytes | int) -> bytes:
@@ -244,7 +248,7 @@ def _encode_hook(hook: Hook | None) -> bytes:
 def _encode_timeouts(name: str, timeouts: Timeouts) -> bytes:
     seconds = Nested(b"".join(nft.number(state, value) for state, value in timeouts.seconds))
     data = nft.TIMEOUTS(l4proto=bytes([timeouts.protocol]), data=seconds)
-    return nft.OBJECT(name=name, type=OBJECT_TIMEOUTS, data=data)
+    return nft.OBJECT(name=name, type=rule.OBJECT_TIMEOUTS, data=data)
 
 
 def _encode_set(definition: Set) -> bytes:
@@ -259,7 +263,9 @@ def _encode_set(definition: Set) -> bytes:
         for kind, fields in ((KEY_ORDER, key), (VALUE_ORDER, value))
         if len(fields) == 1 and fields[0].name in ("meta", "numgen")
     )
-    user_data += _slot_typeof(value) if key == (SLOT,) and not flags & SET_ANONYMOUS else b""
+    if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:  # nft(8) has no name for that type
+        user_data += _user_data(KEY_TYPEOF, _typeof(key))
+        user_data += _user_data(VALUE_TYPEOF, _typeof(value)) if value else b""
     return nft.SET(
         flags=flags | (SET_MAP if value or has_verdicts else 0), key_type=_type_of(key),
         key_len=length_of(key), id=1, data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
@@ -273,17 +279,13 @@ def _type_of(fields: tuple[Field, ...]) -> int:
     return reduce(lambda types, each: types << 6 | each.type, fields, 0)
 
 
-def _slot_typeof(value: tuple[Field, ...]) -> bytes:
-    """Encode `typeof numgen inc mod 2 : ip daddr . th dport`. nft(8) has no name for the type of the key."""
-    payload, concatenation, numgen = 7, 13, 23
-    headers = {2: (11, 2), 4: (12, 12), 16: (13, 9)}  # by length: the numbers of a header and of its field
-
-    def typeof(kind: int, *arguments: bytes | int) -> bytes:
-        return _user_data(0, kind) + _user_data(1, *(_user_data(*pair) for pair in enumerate(arguments)))
-
-    parts = [typeof(payload, *headers[each.length]) for each in value]
-    data = parts[0] if len(parts) == 1 else typeof(concatenation, *parts)
-    return _user_data(KEY_TYPEOF, typeof(numgen, 0, 2, 0)) + _user_data(VALUE_TYPEOF, data)
+def _typeof(fields: tuple[Field, ...]) -> bytes:
+    """Encode a text such as `numgen inc mod 2` or `ip daddr . th dport`."""
+    parts: tuple[bytes | int, ...] = TYPEOF[fields[0]]
+    if len(fields) > 1:
+        parts = (CONCATENATION, *(_typeof((each,)) for each in fields))
+    kind, *arguments = parts
+    return _user_data(0, kind) + _user_data(1, *(_user_data(*pair) for pair in enumerate(arguments)))
 
 
 # ------------------------------------------------------------------------- replies

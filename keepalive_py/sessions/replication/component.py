@@ -16,7 +16,7 @@ from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.kernel.nft_socket import has_table
+from keepalive_py.kernel.nft_table import NamedTable, has_table
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.problem import Problem
@@ -268,6 +268,7 @@ class SessionReplicator(Component):
             return
         if not keep_rules:
             try:
-                await rules.apply(rules.deletion())
-            except (KeepaliveError, OSError, TimeoutError) as error:
-                log.warning(f"Session replication: cannot remove the table {rules.TABLE}: {error}")
+                with contextlib.closing(NamedTable(rules.NAME)) as table:
+                    table.remove()
+            except (KeepaliveError, OSError) as error:
+                log.warning(f"Session replication: cannot remove the table {rules.NAME}: {error}")

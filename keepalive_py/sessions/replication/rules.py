@@ -15,150 +15,122 @@ Only TCP packets that cannot open a connection are dropped. When a set is full, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from typing import Final
 
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.conntrack import PROXIED
-from keepalive_py.net import Protocol
+from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
+from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions.replication.messages import Settings
-from keepalive_py.system import subprocesses
 
 NAME: Final = "keepalive_py_replication"
-TABLE: Final = f"inet {NAME}"
-NFT_TIMEOUT: Final = 30.0  # s
 UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP = range(4784, 4788)  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
-FAMILIES: Final = {4: "ip", 6: "ip6"}
-_LIMIT: Final = f"limit rate {MAX_REPORTS}/second burst {MAX_REPORTS} packets"
-# An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
-_PROXY_RULES: Final = (
-    f"ct mark {PROXIED} {_LIMIT} log group {UNKNOWN_GROUP}",
-    f"ct mark {PROXIED} accept",
-)
+DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
+HOOKS: Final = {
+    "established": Hook("nat", objects.POSTROUTING, 90),
+    "from_server": Hook("filter", objects.PREROUTING, -151),  # before the translation
+    "from_client": Hook("filter", objects.POSTROUTING, 110),  # after it
+    "prerouting": Hook("filter", objects.PREROUTING, -150),
+}
+TCP: Final = rule.of_protocol(Protocol.TCP)
+LIMIT: Final = rule.within_rate(MAX_REPORTS)
 
 
-async def apply(text: str) -> None:
-    """Have nft(8) execute these commands. Raises KeepaliveError, OSError, TimeoutError."""
-    result = await subprocesses.run(["nft", "-f", "-"], NFT_TIMEOUT, standard_input=text.encode())
-    if result.status:
-        text = result.err.decode(errors="replace").strip()
-        raise KeepaliveError(f"nft: {text}")
+def table(settings: Settings) -> Objects:
+    built = Objects()
+    is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
+    is_invalid, ask = rule.has_bits(rule.STATE, rule.STATE_INVALID), LIMIT + rule.log_to(UNKNOWN_GROUP)
+    is_proxied, no_events = rule.has_number(rule.CONNECTION_MARK, PROXIED), rule.set_number(rule.EVENTS, 0)
+    rules = {
+        "established": _virtual(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
+        "from_server": [
+            _flags(0, FIN | RST) + ACCEPT,
+            *_known(TCP + is_reply, rule.log_to(ENDED_GROUP) + no_events),
+            _flags(RST, RST) + is_invalid + rule.jump("unknown_reset"),
+            _flags(FIN, FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
+        ],
+        "from_client": [
+            _flags(0, SYN | RST) + ACCEPT,
+            is_reply + ACCEPT,
+            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events),
+            *_known(_flags(SYN, SYN), rule.set_number(rule.EVENTS, PROTOINFO | DESTROY)),
+        ],
+        "prerouting": [
+            rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
+            _flags(SYN, SYN | ACK) + ACCEPT,
+            _flags(RST, RST) + ACCEPT,
+            # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
+            *((TCP + is_proxied + ask, is_proxied + ACCEPT) if settings.proxied else ()),
+            TCP + rule.jump("unknown"),
+        ],
+        "ask": [ask, rule.DROP],
+        "unknown": [],
+        "unknown_reset": [],
+    }
+    for family in Family:
+        for is_ours in _add_services(built, family, settings):
+            rules["unknown"].append(is_ours + rule.jump(f"unknown{DIGIT[family]}"))
+            rules["unknown_reset"].append(is_ours + LIMIT + rule.log_to(UNKNOWN_RESET_GROUP))
+        rules[f"unknown{DIGIT[family]}"] = _add_waiting(built, family)
+    built.chains = {name: Chain(tuple(each), HOOKS.get(name)) for name, each in rules.items()}
+    return built
 
 
-def ruleset(settings: Settings) -> str:
-    """Return the input for `nft -f` that creates or replaces the table."""
-    parts = [f"table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{"]
-    for version in FAMILIES:
-        parts += _sets(version, settings)
-    parts += [
-        "chain unknown_reset {",
-        *(f"{match} {_LIMIT} log group {UNKNOWN_RESET_GROUP}" for each in FAMILIES for match in _ours(each)),
-        "}",
-        "chain established {",
-        "type nat hook postrouting priority srcnat - 10; policy accept;",
-        *(_event_rule(version) for version in FAMILIES),
-        "}",
-        "chain from_server {",  # before the translation
-        "type filter hook prerouting priority mangle - 1; policy accept;",
-        "tcp flags & (fin | rst) == 0 accept",
-        *_known_rules("ct direction reply", f"log group {ENDED_GROUP} ct event set 0"),
-        "tcp flags & rst == rst ct state invalid jump unknown_reset",
-        "tcp flags & (fin | syn | rst) == fin ct state invalid jump unknown",  # it makes no entry
-        "}",
-        "chain from_client {",  # after the translation
-        "type filter hook postrouting priority srcnat + 10; policy accept;",
-        "tcp flags & (syn | rst) == 0 accept",
-        "ct direction reply accept",
-        *_known_rules("tcp flags & rst == rst", f"log group {RESET_GROUP} ct event set 0"),
-        *_known_rules("tcp flags & syn == syn", "ct event set protoinfo,destroy"),
-        "}",
-        "chain ask {",
-        f"{_LIMIT} log group {UNKNOWN_GROUP}",
-        "drop",
-        "}",
-    ]
-    for version in FAMILIES:
-        parts += _unknown_chain(version)
-    parts += [
-        "chain unknown {",
-        *(f"{match} goto unknown{version}" for version in FAMILIES for match in _ours(version)),
-        "}",
-        "chain prerouting {",
-        "type filter hook prerouting priority mangle; policy accept;",
-        "ct state != new accept",
-        "meta l4proto != tcp accept",
-        "tcp flags & (syn | ack) == syn accept",
-        "tcp flags & rst == rst accept",
-        *(_PROXY_RULES if settings.proxied else ()),
-        "goto unknown",
-    ]
-    return "\n".join([*parts, "}", "}", ""])
+def _flags(value: int, among: int) -> bytes:
+    return TCP + rule.tcp_flags(value, among)
 
 
-def deletion() -> str:
-    """Return the input for `nft -f` that removes the table, if it exists."""
-    return f"table {TABLE}\ndelete table {TABLE}\n"
-
-
-def _event_rule(version: int) -> str:
-    """Nft 1.0 cannot use the original port as a part of a key. Connections to the same address that are not
-    translated are ignored later."""
-    return f"ct original {FAMILIES[version]} daddr @virtual{version} ct event set assured,destroy"
-
-
-def _known_rules(match: str, action: str) -> Iterable[str]:
-    for version, family in FAMILIES.items():
-        yield f"{match} ct status assured ct original {family} daddr @virtual{version} {action}"
-
-
-def _ours(version: int) -> Iterable[str]:
-    """Return the matches for the packets of clients, and for those of real servers."""
-    family = FAMILIES[version]
-    return f"{family} daddr . tcp dport @services{version}", f"{family} daddr @local{version}"
-
-
-def _packet(version: int) -> str:
-    return f"{FAMILIES[version]} saddr . tcp sport . {FAMILIES[version]} daddr . tcp dport"
-
-
-def _unknown_chain(version: int) -> Iterable[str]:
-    packet = _packet(version)
-    segment = f"{packet} . tcp sequence"
+def _virtual(match: bytes, action: bytes) -> list[bytes]:
+    """Connections to the same address that are not translated are ignored later."""
     return [
-        f"chain unknown{version} {{",
-        f"{packet} @waiting{version} goto ask",
-        f"{segment} @asked{version} accept",
-        f"add @asked{version} {{ {segment} }} add @waiting{version} {{ {packet} }} goto ask",
-        "}",
+        rule.only(each) + match + rule.load(rule.VIRTUAL[each]) + rule.is_in(f"virtual{DIGIT[each]}") + action
+        for each in Family
     ]
 
 
-def _sets(version: int, settings: Settings) -> Iterable[str]:
-    address_type = {4: "ipv4_addr", 6: "ipv6_addr"}[version]
-    services = [
-        f"{ip_address(address)} . {port or '0-65535'}"
-        for address, protocol, port in settings.services
-        if ip_address(address).version == version and protocol == Protocol.TCP
-    ]
-    addresses = [str(ip_address(address)) for address in {service[0]: None for service in settings.services}]
-    virtual = [text for text in addresses if ip_address(text).version == version]
-    local = [text for text in settings.local_ranges if ip_network(text).version == version]
-    yield from _set(f"services{version}", f"type {address_type} . inet_service", "flags interval", services)
-    yield from _set(f"virtual{version}", f"type {address_type}", "size 65536", virtual)
-    yield from _set(f"local{version}", f"type {address_type}", "flags interval; auto-merge", local)
-    for name, more, timeout in (("waiting", "", WAIT_TIME), ("asked", " . tcp sequence", FORGET_TIME)):
-        flags = f"flags dynamic,timeout; timeout {timeout}s; size {MAX_PACKETS}"
-        yield from _set(f"{name}{version}", f"typeof {_packet(version)}{more}", flags, ())
+def _known(match: bytes, action: bytes) -> list[bytes]:
+    return _virtual(match + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED), action)
 
 
-def _set(name: str, kind: str, flags: str, elements: Iterable[str]) -> Iterable[str]:
-    yield f"set {name} {{"
-    yield f"{kind}; {flags};"
-    if listed := ", ".join(elements):
-        yield f"elements = {{ {listed} }}"
-    yield "}"
+def _add_services(built: Objects, family: Family, settings: Settings) -> list[bytes]:
+    """Return the matches for the packets of clients, and for those of real servers."""
+    target, matches = rule.ENDS[family][2:], []
+    services = [service for service in settings.services if len(service[0]) == LENGTH[family]]
+    of_tcp = [(address, port) for address, protocol, port in services if protocol == Protocol.TCP]
+    for word, fields, keys in (
+        ("virtual", target[:1], [address for address, _, _ in services]),
+        ("services", target, [address + port.to_bytes(2) + bytes(2) for address, port in of_tcp if port]),
+        ("all_ports", target[:1], [address for address, port in of_tcp if not port]),
+    ):
+        name = word + DIGIT[family]
+        built.sets[name], built.elements[name] = Set(fields), dict.fromkeys(keys, MEMBER)
+        matches.append(rule.only(family, Protocol.TCP) + rule.load(*fields) + rule.is_in(name))
+    local = (each for each in map(ip_network, settings.local_ranges) if str(each.version) == DIGIT[family])
+    return [*matches[1:], *map(rule.goes_to, local)]
+
+
+def _add_waiting(built: Objects, family: Family) -> list[bytes]:
+    waiting, asked, ends = f"waiting{DIGIT[family]}", f"asked{DIGIT[family]}", rule.ENDS[family]
+    segment = (*ends[:2], rule.DESTINATION_PORT, rule.SEQUENCE)  # nft(8) lists no key of more parts
+    for name, fields in ((waiting, ends), (asked, segment)):
+        built.sets[name] = Set(fields, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
+    note = (
+        rule.load(*segment)
+        + rule.keep_in(asked, FORGET_TIME)
+        + rule.load(*ends)
+        + rule.keep_in(waiting, WAIT_TIME)
+    )
+    rules = (
+        rule.load(*ends) + rule.is_in(waiting) + rule.jump("ask"),
+        rule.load(*segment) + rule.is_in(asked) + ACCEPT,
+        note + rule.jump("ask"),
+    )
+    return [*(rule.only(family, Protocol.TCP) + each for each in rules), ACCEPT]

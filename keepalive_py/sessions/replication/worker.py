@@ -54,28 +54,24 @@ async def replicate(channel: Channel, settings: Settings, missed: MissedEnds) ->
     """Replicate with these settings until the task is cancelled. An error is logged, and tried again."""
     while True:
         try:
-            await rules.apply(rules.ruleset(settings))  # which load conntrack, too
-            write_setting(str(BE_LIBERAL), "1")
-            if is_ipvs_loaded():
-                write_setting(str(TRACKING), "1")
-            with (
-                contextlib.closing(ConnectionTable()) as table,
-                contextlib.closing(NamedTable(rules.NAME)) as kernel,
-            ):
-                replicator = Replicator(settings, table, missed)
-                generation, written = -1, kernel.listing()
+            with contextlib.ExitStack() as stack:
+                kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
+                kernel.keep(rules.table(settings))  # which loads conntrack, too
+                write_setting(str(BE_LIBERAL), "1")
+                if is_ipvs_loaded():
+                    write_setting(str(TRACKING), "1")
+                replicator = Replicator(
+                    settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
+                )
                 try:
                     await replicator.start()
                     while True:
                         channel.send(replicator.status())
                         await asyncio.sleep(STATUS_INTERVAL)
-                        before, generation = generation, kernel.generation()
-                        if generation != before and (kernel.listing() != written or not written.is_active):
+                        if kernel.repair():
                             log.warning(
                                 "Session replication: another program has changed its rules; repairing"
                             )
-                            await rules.apply(rules.ruleset(settings))
-                            written = kernel.listing()
                             replicator.start_over()
                 finally:
                     await replicator.close()

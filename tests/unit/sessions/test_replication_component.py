@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from keepalive_py.sessions.replication import component, rules
+from keepalive_py.sessions.replication import component
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -13,14 +13,10 @@ from keepalive_py.system.state_directory import StateDirectory
 async def test_a_stop_does_not_touch_the_rules_of_another_daemon(
     dataplane: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    applied: list[str] = []
-
-    async def apply(text: str) -> None:
-        applied.append(text)
-
+    opened: list[str] = []
     monkeypatch.setattr(component, "has_table", lambda name: True)
-    monkeypatch.setattr(rules, "apply", apply)
+    monkeypatch.setattr(component, "NamedTable", opened.append)
 
     await SessionReplicator(dataplane, StateDirectory("")).close(keep_table=False)
 
-    assert applied == []
+    assert opened == []
