@@ -17,21 +17,9 @@ from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.kernel.codecs import nft_rules
+from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, Set, Table, Verdict, rule_name
-from keepalive_py.kernel.codecs.nftables import (
-    ACCEPT,
-    BREAK,
-    CONTINUE,
-    DROP,
-    GOTO,
-    JUMP,
-    NFPROTO,
-    RETURN,
-    Fields,
-    number_in,
-    text_of,
-    value_in,
-)
+from keepalive_py.kernel.codecs.nftables import ACCEPT, BREAK, CONTINUE, DROP, GOTO, JUMP, RETURN, Fields
 from keepalive_py.net import Address, Family, Protocol
 
 Bytes = list[int | None]  # None: unknown
@@ -56,14 +44,11 @@ class Hook(enum.IntEnum):
 
 
 class Ruleset(typing.Protocol):
-    def base_chains(self) -> Sequence[BaseChain]:
-        """Return the base chains of other programs."""
+    """See `KernelRuleset`. The content of a set can be unknown."""
 
-    def rules(self, table: Table, chain: str) -> Sequence[Rule]:
-        """Return the rules of a chain in order."""
-
-    def set(self, table: Table, name: str) -> Set | None:
-        """Return a set, or None if its content is not known."""
+    def base_chains(self) -> Sequence[BaseChain]: ...
+    def rules(self, table: Table, chain: str) -> Sequence[Rule]: ...
+    def set(self, table: Table, name: str) -> Set | None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,18 +68,13 @@ class Packet:
 
     def header(self, base: int) -> Bytes:
         """Return the network header (1) or the transport header (2)."""
-        known: list[tuple[int, bytes]] = []
+        protocol, source, target = (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
+        flags = self.tcp_flags if self.protocol is Protocol.TCP else None
+        transport = (0, self.source_port, 2), (2, self.target_port, 2), (13, flags, 1)
+        numbers = ((protocol, self.protocol, 1),) if base == 1 else transport
+        known = [(at, value.to_bytes(size)) for at, value, size in numbers if value]
         if base == 1:
-            protocol, source, target = (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
-            known += [(protocol, bytes([self.protocol]))] if self.protocol else []
             known += [(at, end.packed) for at, end in ((source, self.source), (target, self.target)) if end]
-        elif base == 2:
-            known += [
-                (at, port.to_bytes(2)) for at, port in ((0, self.source_port), (2, self.target_port)) if port
-            ]
-            known += (
-                [(13, bytes([self.tcp_flags]))] if self.protocol is Protocol.TCP and self.tcp_flags else []
-            )
         header: Bytes = [None] * REGISTER_BYTES
         for offset, value in known:
             header[offset : offset + len(value)] = value
@@ -107,7 +87,7 @@ class Packet:
         if key in (6, 7) and link:
             return link[1].encode().ljust(16, b"\0")
         if key == 15:
-            return bytes([NFPROTO[self.family], 0, 0, 0])
+            return bytes([nft.NFPROTO[self.family], 0, 0, 0])
         return bytes([self.protocol, 0, 0, 0]) if key == 16 and self.protocol else None
 
 
@@ -139,7 +119,7 @@ def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[t
 
 
 def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
-    families = (1, NFPROTO[packet.family])
+    families = (1, nft.NFPROTO[packet.family])
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
 
@@ -215,10 +195,12 @@ class _Walk:
         if name == "immediate" and (verdict := nft_rules.decode_verdict(fields["data"])):
             return verdict
         if name == "cmp":
-            return self._compare(fields, number_in(fields, "op"), "data")
+            return self._compare(fields, nft.number_in(fields, "op"), "data")
         if name == "range":
             low, high = self._compare(fields, AT_LEAST, "first"), self._compare(fields, AT_MOST, "last")
-            return None if low is None or high is None else (low and high) != bool(number_in(fields, "op"))
+            return (
+                None if low is None or high is None else (low and high) != bool(nft.number_in(fields, "op"))
+            )
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
@@ -234,18 +216,18 @@ class _Walk:
         if register is None:  # a statement that sets a mark or the like
             return
         if name == "payload":
-            offset, length = number_in(fields, "offset"), number_in(fields, "len")
-            known = self._headers.get(number_in(fields, "base"), [])[offset : offset + length]
+            offset, length = nft.number_in(fields, "offset"), nft.number_in(fields, "len")
+            known = self._headers.get(nft.number_in(fields, "base"), [])[offset : offset + length]
             value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
         elif name == "meta":
-            value = self._packet.meta(number_in(fields, "key"))
+            value = self._packet.meta(nft.number_in(fields, "key"))
         elif name == "ct":
-            state = None if number_in(fields, "key") else self._packet.state
+            state = None if nft.number_in(fields, "key") else self._packet.state
             value = None if state is None else state.to_bytes(4, sys.byteorder)
-        elif number_in(fields, "op"):  # a shift, or an operation with a second register
+        elif nft.number_in(fields, "op"):  # a shift, or an operation with a second register
             value = None
         else:
-            masks, flips = value_in(fields, "mask"), value_in(fields, "xor")
+            masks, flips = nft.value_in(fields, "mask"), nft.value_in(fields, "xor")
             value = [
                 flip if not mask else None if byte is None else byte & mask ^ flip
                 for byte, mask, flip in zip(self._read(fields, len(masks)), masks, flips, strict=False)
@@ -258,7 +240,7 @@ class _Walk:
         return self._registers[_offset(fields["sreg"]) :][:length]
 
     def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
-        held = self._read(fields, len(value := value_in(fields, operand)))
+        held = self._read(fields, len(value := nft.value_in(fields, operand)))
         known = bytes(byte for byte in held if byte is not None)
         return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
 
@@ -266,7 +248,7 @@ class _Walk:
         is_verdict_map, is_map = fields.get("dreg") == bytes(4), "dreg" in fields
         # A set of blocked clients can be large, and is not read for an unknown address.
         is_unknown = None in self._read(fields, 1) or (is_map and not is_verdict_map)
-        found = None if is_unknown else self._ruleset.set(self._table, text_of(fields["set"]))
+        found = None if is_unknown else self._ruleset.set(self._table, nft.text_of(fields["set"]))
         key = bytes(byte for byte in self._read(fields, found.key_length if found else 0) if byte is not None)
         if found is None or len(key) < found.key_length:
             self._registers = [None] * REGISTER_BYTES
@@ -277,7 +259,7 @@ class _Walk:
             is_member = key in found.elements
         if is_verdict_map and is_member:
             return found.elements[key]
-        return is_member != bool(number_in(fields, "flags") & 1)
+        return is_member != bool(nft.number_in(fields, "flags") & 1)
 
 
 def _offset(register: bytes) -> int:

@@ -64,6 +64,7 @@ class NamedTable(NfTables):
     def remove(self) -> None:
         if self.exists():
             self.transact(self.codec.deletion())
+        self.owner_flags = None
 
     def own(self, flags: int = 0) -> bool:
         """Create the table so that only this socket can change it. Return False if the kernel cannot."""

@@ -74,10 +74,8 @@ class SessionRules(Component):
 
     async def close(self, *, keep_table: bool) -> None:
         await cancel_and_wait([self._task] if self._task else [])
-        if self._writer is not None and not keep_table:
-            await asyncio.to_thread(run_in, self._namespace, self._writer.remove)
         if self._writer is not None:
-            await asyncio.to_thread(self._writer.close)
+            await asyncio.to_thread(self._writer.close, keep_table=keep_table)
 
     def status(self) -> Mapping[str, Any]:
         """Return the state of `syn_proxy`, {} without it."""

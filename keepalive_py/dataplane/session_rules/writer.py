@@ -63,37 +63,33 @@ class RuleWriter:
         self._refusals: dict[str, Problem] = {}
         self._generation = -1  # of the kernel's tables at the last comparison
         self._problems: list[Problem] = []
-        self._guard: NamedTable | None = None  # its socket owns the table
+        self._tables: dict[str, NamedTable] = {}  # the socket of FLUSH_GUARD owns its table
 
     def update(self, timeouts: LvsTimeouts) -> list[Problem]:
         """Write what differs, and return the problems. `timeouts` are those of the dataplane."""
-        with self._lock, contextlib.closing(NamedTable(SYN_PROXY)) as kernel:
+        with self._lock:
             if self.source is None:
                 return []
+            self._tables = self._tables or {name: NamedTable(name) for name in TABLES}
+            kernel = self._tables[SYN_PROXY]
             self._compute(*self.source, timeouts, has_proxied=kernel.exists())
             generation = kernel.generation()
             if generation != self._generation or self._refusals:
-                for name in TABLES:
-                    self._write(name)
+                self._write()
                 self._problems = list(self._find_problems())
                 self._generation = generation
             self._read_syn_proxy(kernel)
             return [*self._refusals.values(), *self._problems]
 
-    def remove(self) -> None:
-        with self._lock:
-            self.source, self._wanted = None, {}
-            for name in TABLES:
-                self._write(name)
-
-    def close(self) -> None:
-        """Remove the owned table."""
+    def close(self, *, keep_table: bool) -> None:
+        """The owned table never stays."""
         with self._lock:
             self.source = None
-            if self._guard is not None:
-                with contextlib.closing(self._guard):
-                    self._guard.remove()
-                self._guard = None
+            for name, table in self._tables.items():
+                with contextlib.closing(table):
+                    if name == FLUSH_GUARD or not keep_table:
+                        table.remove()
+            self._tables = {}
 
     def _compute(
         self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts, *, has_proxied: bool
@@ -111,21 +107,13 @@ class RuleWriter:
             if has_proxied and needs.translated and SYN_PROXY not in self._wanted:
                 self._wanted[SYN_PROXY] = needs.syn_proxy_table()
 
-    def _write(self, name: str) -> None:
-        wanted = self._wanted.get(name)
-        if name == FLUSH_GUARD and wanted is not None and self._guard is None:
-            self._guard = NamedTable(name)
-        owner = self._guard if name == FLUSH_GUARD else None
-        with contextlib.nullcontext(owner) if owner else contextlib.closing(NamedTable(name)) as table:
-            self._refusals.pop(name, None)
-            if wanted is None:
-                table.remove()
-                table.owner_flags = None
-                return
+    def _write(self) -> None:
+        self._refusals = {}
+        for name, table in self._tables.items():
             try:
-                if table is owner and table.owner_flags is None:
+                if name == FLUSH_GUARD and name in self._wanted and table.owner_flags is None:
                     _take(table)
-                table.keep(wanted)
+                table.keep(self._wanted.get(name, Objects()))
             except (KeepaliveError, OSError) as error:
                 self._refusals[name] = _refusal(name, error)
 
