@@ -5,7 +5,7 @@
 | `interface` | the interface of all dataplanes: read the table, apply steps, count, flush |
 | `ipvs`, `ipvs_socket` | IPVS, over generic netlink |
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
-| `fwmark`, `fwmark_table` | around `fullnat.snat`: groups that are served by fwmark (`nftables_ipvs`) |
+| `fwmark`, `fwmark_table` | a `layer` around `fullnat.snat`: groups served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
 | `access` | lists of clients that are admitted or barred |
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |

@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 
-from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark_table import FwmarkTable, Marked
-from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
+from keepalive_py.dataplane.interface import Dataplane, StepError
+from keepalive_py.dataplane.layer import Layer
 from keepalive_py.errors import KernelError
 from keepalive_py.net import Family
 from keepalive_py.plan.fwmarks import Coverage, FwmarkSettings
@@ -27,7 +27,7 @@ from keepalive_py.plan.steps import AddService, DeleteService, SetFwmarkRanges, 
 from keepalive_py.plan.table import FwmarkRange, ServiceKey, Table
 
 
-class FwmarkDataplane:
+class FwmarkDataplane(Layer):
     """The dataplane `inner` with services by fwmark."""
 
     supports_fwmarks = True
@@ -40,10 +40,6 @@ class FwmarkDataplane:
         self._tables: list[FwmarkTable] = []
         self._hulls: dict[ServiceKey, tuple[tuple[FwmarkRange, ...], int, int]] = {}
         self._lock = asyncio.Lock()
-
-    @property
-    def service_options(self) -> Collection[str]:
-        return self.inner.service_options
 
     async def open(self) -> None:
         """Open the tables; `inner` is already open. Raises FeatureMissing, KernelError."""
@@ -159,20 +155,3 @@ class FwmarkDataplane:
                 table.read()
                 table.change({})
             await self.inner.flush()
-
-    # ------------------------------------------------------------ the rest is that of `inner`
-
-    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
-        return await self.inner.counters(servers=servers)
-
-    async def timeouts(self) -> LvsTimeouts:
-        return await self.inner.timeouts()
-
-    async def set_timeouts(self, timeouts: LvsTimeouts) -> None:
-        await self.inner.set_timeouts(timeouts)
-
-    async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self.inner.start_sync_daemon(daemon, master=master)
-
-    async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self.inner.stop_sync_daemon(daemon, master=master)

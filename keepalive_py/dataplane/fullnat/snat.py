@@ -15,16 +15,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from keepalive_py.config.model import Forwarding, LvsSyncDaemon, LvsTimeouts
+from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.older_flows import OlderFlows
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
-from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
+from keepalive_py.dataplane.interface import Dataplane, StepError
 from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.dataplane.layer import Layer
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED
@@ -44,7 +45,7 @@ BATCH_SIZE: Final = 256  # steps between two turns of the event loop
 UNWATCHED_SIZE: Final = 4096  # steps whose notifications would take the kernel longer than they do
 
 
-class SnatDataplane:
+class SnatDataplane(Layer):
     """A Dataplane: `inner`, which has NAT, with local addresses."""
 
     supports_fwmarks = False
@@ -52,7 +53,7 @@ class SnatDataplane:
 
     def __init__(self, inner: Dataplane, sysctls: FullnatSysctls, namespace: str | None) -> None:
         self._namespace = namespace
-        self._inner = inner
+        self.inner = inner
         self._sysctls = sysctls
         self._table: SnatTable | None = None
         self._contents = Contents()
@@ -66,16 +67,12 @@ class SnatDataplane:
         self._lock = asyncio.Lock()
 
     async def open(self) -> None:
-        await self._inner.open()
+        await self.inner.open()
 
     @property
     def in_kernel(self) -> bool:
         """Return whether `inner` has FULLNAT itself."""
         return False
-
-    @property
-    def service_options(self) -> Collection[str]:
-        return self._inner.service_options
 
     def watch(self, changed: Callable[[], None]) -> None:
         """Call `changed` when another program changes our nf_tables rules. Without them the kernel may stop
@@ -97,7 +94,7 @@ class SnatDataplane:
             self._on_change()
 
     async def close(self) -> None:
-        await self._inner.close()
+        await self.inner.close()
         if self._monitor is not None:
             asyncio.get_running_loop().remove_reader(self._monitor)
             self._monitor.close()
@@ -110,7 +107,7 @@ class SnatDataplane:
 
     async def read(self) -> Table:
         async with self._lock:
-            table = await self._inner.read()
+            table = await self.inner.read()
             if self.in_kernel:
                 return table
             self._contents = await self._read_contents()
@@ -140,7 +137,7 @@ class SnatDataplane:
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         if self.in_kernel:
-            return await self._inner.apply(steps)
+            return await self.inner.apply(steps)
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
@@ -162,7 +159,7 @@ class SnatDataplane:
             if isinstance(step, DeleteService) and step.key in self._contents.services
         }
         refusals = await self._change_local(local)
-        refusals += await self._inner.apply([step for step in steps if not isinstance(step, LocalStep)])
+        refusals += await self.inner.apply([step for step in steps if not isinstance(step, LocalStep)])
         await self._remove_pools(deleted)
         self._remember_fullnat(steps)
         return refusals
@@ -218,7 +215,7 @@ class SnatDataplane:
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         pools = {key.family: entry.local_addresses for key, entry in table.items() if entry.local_addresses}
-        lacking = await self._inner.unmet_requirements(table)
+        lacking = await self.inner.unmet_requirements(table)
         if self.in_kernel or not pools:
             return lacking
         lacking += self._sysctls.unmet_requirements(pools.keys())
@@ -232,28 +229,11 @@ class SnatDataplane:
     async def flush(self) -> None:
         async with self._lock:
             self._fullnat_services.clear()
-            await self._inner.flush()
+            await self.inner.flush()
             if self._contents.kinds:
                 self._opened().remove()
                 self._contents = Contents()
             self._sysctls.restore()
-
-    # ------------------------------------------------------------ the same as in IPVS
-
-    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
-        return await self._inner.counters(servers=servers)
-
-    async def timeouts(self) -> LvsTimeouts:
-        return await self._inner.timeouts()
-
-    async def set_timeouts(self, timeouts: LvsTimeouts) -> None:
-        await self._inner.set_timeouts(timeouts)
-
-    async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self._inner.start_sync_daemon(daemon, master=master)
-
-    async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        await self._inner.stop_sync_daemon(daemon, master=master)
 
 
 class FullnatSnatDataplane(SnatDataplane):

@@ -25,7 +25,7 @@ from keepalive_py.config.model import Forwarding, SchedulerFlag, Tunnel, TunnelC
 from keepalive_py.dataplane.nftables.support import HASHING
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.nft_frame import has_port, kind_of, target_fields
+from keepalive_py.kernel.codecs.nft_frame import encode_endpoint, has_port, kind_of, target_fields
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
 from keepalive_py.net import Endpoint, Family
 from keepalive_py.plan import schedule
@@ -38,7 +38,6 @@ MIN_SLOTS: Final = 16
 HASH_SLOTS, LARGE_HASH_SLOTS = 1021, 16381  # primes
 LARGE_POOL: Final = 100  # servers
 NUMBER: Final = struct.Struct("=I")
-PORT: Final = struct.Struct(">H2x")
 NO_TUNNEL: Final = Tunnel()
 
 
@@ -74,7 +73,7 @@ def place(entry: ServiceEntry, number: int, slots_before: int = 0) -> PlacedServ
 def target_of(key: ServiceKey, server: Endpoint) -> bytes:
     """Encode the new destination of packets. A server with port 0 gets the port that the client used."""
     port = server.port or (key.endpoint.port if key.endpoint else 0)
-    return server.address.packed + PORT.pack(port) if port else server.address.packed
+    return encode_endpoint(server.address, port) if port else server.address.packed
 
 
 def targets(placed: PlacedService) -> set[bytes]:
@@ -130,7 +129,7 @@ def objects_of(placed: PlacedService) -> Objects:
     built.elements[kind.services] = {key: (b"", _describe_service(placed))}
     built.elements[kind.chains] = {key: (chain, "")}
     built.elements[placed.group_set("servers")] = {
-        prefix + endpoint.address.packed + PORT.pack(endpoint.port): (b"", _describe_server(position, each))
+        prefix + encode_endpoint(endpoint.address, endpoint.port): (b"", _describe_server(position, each))
         for position, (endpoint, each) in enumerate(placed.entry.destinations.items())
     }
     rules = _add_persistence(placed, built) if service.persistence_timeout else []

@@ -1,0 +1,34 @@
+"""The base of a dataplane that adds rules of nf_tables to another one."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
+from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
+from keepalive_py.plan.table import ServiceKey
+
+
+class Layer:
+    """Passes on to `inner` what does not concern the table."""
+
+    inner: Dataplane
+
+    @property
+    def service_options(self) -> Collection[str]:
+        return self.inner.service_options
+
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        return await self.inner.counters(servers=servers)
+
+    async def timeouts(self) -> LvsTimeouts:
+        return await self.inner.timeouts()
+
+    async def set_timeouts(self, timeouts: LvsTimeouts) -> None:
+        await self.inner.set_timeouts(timeouts)
+
+    async def start_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
+        await self.inner.start_sync_daemon(daemon, master=master)
+
+    async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
+        await self.inner.stop_sync_daemon(daemon, master=master)
