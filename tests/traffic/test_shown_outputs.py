@@ -18,7 +18,7 @@ FILE = "/etc/keepalived/keepalived.conf"
 STEP = re.compile(r"(?m)^( *)lb1# (.*)\n((?:(?! *(?:lb1# |```)).*\n)*)")
 # What differs in each run: version, host, process, digests, dates and durations.
 VARIABLE = re.compile(
-    r"\S+\.post\S+ on \S+|pid \d+|digest \w+|\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\b([\d.]+ ?[mµ]?[smh]\b ?)+"
+    r"\S+\.post\S+ on \S+|pid \d+|\b[0-9a-f]{16}\b|\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\b([\d.]+ ?[mµ]?[smh]\b ?)+"
 )
 SERVERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
 
@@ -31,7 +31,8 @@ def configuration(servers):
 
 
 @pytest.mark.parametrize(
-    ("page", "servers"), [("README.md", 1), ("docs/runbook.md", 3), ("docs/control.md", 3)]
+    ("page", "servers"),
+    [("README.md", 1), ("docs/runbook.md", 3), ("docs/control.md", 3), ("docs/config.md", 3)],
 )
 def test_the_page_shows_what_the_commands_print(chain: Chain, page, servers):
     chain.server.add_addresses("up", *SERVERS)
