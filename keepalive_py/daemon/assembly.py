@@ -108,7 +108,7 @@ class Assembly:
         )
         writer = balancer.writer
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
-        self._settings = KernelSettings(dataplane)
+        self._settings = KernelSettings(dataplane, state)
         self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
         requests = ConfigRequests(reloader)
 

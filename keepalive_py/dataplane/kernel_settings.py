@@ -13,8 +13,11 @@ from keepalive_py.config.model import Config, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, typed
 
 # By default the kernel sends a connection after its third packet and then after every 50th, so quiet
 # connections are lost with their node. Now: when it is established, and every 10 s while it has packets.
@@ -23,15 +26,19 @@ SYNC_SYSCTLS: Final = (
     ("net/ipv4/vs/sync_refresh_period", "0", "10"),
     ("net/ipv4/vs/sync_threshold", "3\t50", "0 0"),
 )
+FILE: Final = Format("ipvs_settings.json", 1)
 
 
 class KernelSettings(Component):
-    """The component. A setting that the kernel refuses is logged, and services go on without it."""
+    """The component. A setting that the kernel refuses is logged, and services go on without it. The state
+    directory has what we replaced, for a process that continues with the table."""
 
     name = "kernel settings"
 
-    def __init__(self, dataplane: Dataplane) -> None:
+    def __init__(self, dataplane: Dataplane, state: StateDirectory) -> None:
         self.dataplane = dataplane
+        self._state = state
+        self._saved: Json | None = None
         self.original_timeouts: LvsTimeouts | None = None  # before our first change
         self.sync_daemon: LvsSyncDaemon | None = None
         self._is_master: dict[str, bool] = {}  # by VRRP instance
@@ -39,13 +46,18 @@ class KernelSettings(Component):
         self._changed_sysctls: dict[str, str] = {}
 
     async def configure(self, config: Config) -> None:
-        settings = config.global_defs
+        if self._saved is None:
+            self.original_timeouts, self._changed_sysctls = self._state.load(FILE, _parse) or (None, {})
+            self._saved = self._originals()
         with log_refusals():
-            await self._set_timeouts(settings.lvs_timeouts)
+            await self._set_timeouts(config.global_defs.lvs_timeouts)
         daemon = sync_daemon_of(config)
         if daemon != self.sync_daemon:
             await self._stop_sync_daemons()
             await self._start_sync_daemons(daemon)
+        if daemon is None:
+            self._restore_sync_sysctls()
+        self._save()
 
     async def close(self, *, keep_table: bool) -> None:
         """Restore the timeouts and stop the sync daemons, unless the table stays."""
@@ -54,6 +66,16 @@ class KernelSettings(Component):
         with log_refusals():
             await self._set_timeouts(None)
         await self._stop_sync_daemons()
+        self._save()
+
+    def _originals(self) -> Json:
+        timeouts = self.original_timeouts and dataclasses.asdict(self.original_timeouts)
+        return {"timeouts": timeouts, "sysctls": sorted(self._changed_sysctls)}
+
+    def _save(self) -> None:
+        before, self._saved = self._saved, self._originals()
+        if before not in (None, self._saved):
+            self._state.save(FILE, {"boot_id": boot_id(), **self._saved})
 
     async def _set_timeouts(self, wanted: LvsTimeouts | None) -> None:
         """Give those that are not configured their original values."""
@@ -122,6 +144,14 @@ class KernelSettings(Component):
             while self._changed_sysctls:
                 name, default = self._changed_sysctls.popitem()
                 write_setting(f"/proc/sys/{name}", default)
+
+
+def _parse(saved: Json) -> tuple[LvsTimeouts | None, dict[str, str]]:
+    if saved["boot_id"] != boot_id():
+        return None, {}
+    timeouts = {name: typed(value, int) for name, value in typed(saved["timeouts"] or {}, dict).items()}
+    sysctls = {name: default for name, default, _ in SYNC_SYSCTLS if name in typed(saved["sysctls"], list)}
+    return LvsTimeouts(**timeouts) if timeouts else None, sysctls
 
 
 def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:

@@ -6,8 +6,10 @@ import asyncio
 from typing import Any
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.config.model import Config, GlobalDefs, LvsSyncDaemon
+from keepalive_py.config.model import Config, GlobalDefs, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataplane.kernel_settings import KernelSettings, sync_daemon_of
+from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.system.state_directory import StateDirectory
 
 INSTANCE = VrrpInstance(name="V", virtual_router_id=17, interface="eth0")
 
@@ -29,7 +31,7 @@ class Dataplane:
 
 async def test_the_master_sends_and_the_backup_receives() -> None:
     dataplane: Any = Dataplane()
-    settings = KernelSettings(dataplane)
+    settings = KernelSettings(dataplane, StateDirectory(""))
     defs = GlobalDefs(lvs_sync_daemon=LvsSyncDaemon("eth0", "V"))
     await settings.configure(Config(global_defs=defs, vrrp_instances={"V": INSTANCE}))
     assert dataplane.running == {(False, 17)}
@@ -46,3 +48,18 @@ def test_the_old_keyword_of_an_instance() -> None:
     instance = VrrpInstance(name="V", virtual_router_id=17, interface="eth0", sync_daemon_interface="eth1")
     assert sync_daemon_of(Config(vrrp_instances={"V": instance})) == LvsSyncDaemon("eth1", "V", 0)
     assert sync_daemon_of(Config(vrrp_instances={"V": INSTANCE})) is None
+
+
+async def test_the_next_process_puts_the_timeouts_back(tmp_path):
+    kernel, state = MemoryDataplane(), StateDirectory(str(tmp_path))
+    before, configured = (
+        await kernel.timeouts(),
+        Config(global_defs=GlobalDefs(lvs_timeouts=LvsTimeouts(tcp=7))),
+    )
+    for _ in range(2):
+        settings = KernelSettings(kernel, state)
+        await settings.configure(configured)
+        await settings.close(keep_table=True)
+    assert (await kernel.timeouts()).tcp == 7
+    await KernelSettings(kernel, state).configure(Config())
+    assert await kernel.timeouts() == before
