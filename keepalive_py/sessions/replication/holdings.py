@@ -25,8 +25,8 @@ OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
 HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_WAIT")))
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
-# A flow with more time left is a copy. This is half of a copy's life: with more, two old copies would pass for
-# used and renew each other for ever.
+# A flow with more time left is a copy. This is half of a copy's life: with more, two old copies would pass
+# for used and renew each other for ever.
 MAX_UDP_TIME: Final = 450  # s
 ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
 

@@ -6,8 +6,15 @@ The methods raise ValueError, KeyError or struct.error for a malformed message.
 from __future__ import annotations
 
 from collections import Counter
+from itertools import chain
 
-from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    RECORDS,
+    Ends,
+    Record,
+    extract_ends,
+    extract_server_ends,
+)
 from keepalive_py.sessions.replication import holdings
 from keepalive_py.sessions.replication.messages import decode_ends, join_records
 from keepalive_py.sessions.replication.pending import PendingChanges
@@ -24,20 +31,21 @@ class Keeper:
         self._pending = pending
         self._counters = counters
 
-    def add(self, size: int, records: bytes, *, are_new: bool = False) -> tuple[int, int]:
-        """Keep copies. Return how many were created, and how many this node still lacks."""
-        created, taken, refused = self.table.create(size, records)
+    def add(self, size: int, records: bytes, *, are_new: bool = False) -> tuple[int, list[Record]]:
+        """Keep copies. Return how many were created, and the connections that this node still lacks."""
+        taken, refused = self.table.create(size, records)
+        created = len(records) // RECORDS[size].size - len(taken) - len(refused)
         if taken:
             held = self.table.find(size, b"".join(extract_ends(taken)))
             strangers = [record for record in taken if record not in held]
             held |= self.table.find(size, b"".join(extract_server_ends(strangers)))
             changes = holdings.merge(taken, held, self.table.timeouts, are_new=are_new)
             self.table.delete(size, b"".join(changes.delete))
-            replaced, _, _ = self.table.create(size, b"".join(changes.create))
             self.table.prolong(size, b"".join(changes.prolong))
-            created += replaced
-            refused += len(changes.refused) + len(changes.create) - replaced
-        self._counters["refused"] += refused
+            failed = list(chain(*self.table.create(size, b"".join(changes.create))))
+            created += len(changes.create) - len(failed)
+            refused += changes.refused + failed
+        self._counters["refused"] += len(refused)
         return created, refused
 
     def find(self, size: int, ends: bytes) -> list[Record]:

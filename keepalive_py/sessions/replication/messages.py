@@ -43,7 +43,7 @@ class Kind(enum.IntEnum):
     OURS_COMPLETE = 18
     PONG = 19
     WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE
-    REFUSED = 21  # answer to COPY and OPENED: some are not in the table
+    REFUSED = 21  # answer to COPY and OPENED: ends of those that are not in the table
 
 
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:

@@ -9,6 +9,7 @@ import math
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
@@ -22,10 +23,12 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 from keepalive_py.sessions.replication.holdings import CLOSED_STATES, buddy_of, is_open, keeps_copies
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
+    MAX_RECORDS,
     TIME,
     Kind,
     Settings,
     Status,
+    decode_ends,
     decode_records,
     encode,
     encode_records,
@@ -45,7 +48,7 @@ MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
 EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
 PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
 MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
-RETRY_DELAY: Final = 1.0  # s until refused copies are sent again; doubled each time
+RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
 RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
 
@@ -72,8 +75,7 @@ class Replicator:
         self._local = frozenset(settings.local_addresses)
         self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
-        self._retry: asyncio.TimerHandle | None = None
-        self._retry_delay = RETRY_DELAY
+        self._refused: set[Ends] = set()  # by the buddy
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._copy_all = asyncio.Event()
         self._peers = [
@@ -90,6 +92,7 @@ class Replicator:
         self._loop.add_reader(self._table.resets, self._ask_for_resets)
         self._tasks = [
             self._loop.create_task(self._copy_repeatedly(), name="copies"),
+            self._loop.create_task(self._retry_repeatedly(), name="refused copies"),
             self._loop.create_task(self._send_repeatedly(), name="changes"),
             self._loop.create_task(self._purge_repeatedly(), name="old copies"),
             self._loop.create_task(self._count_repeatedly(), name="counts"),
@@ -112,7 +115,7 @@ class Replicator:
         self._purge.set()
 
     def status(self) -> Status:
-        needed = max(self._copied_at, self._loop.time() - SILENCE_LIMIT)
+        needed = math.inf if self._refused else max(self._copied_at, self._loop.time() - SILENCE_LIMIT)
         return Status(
             is_complete=all(peer.has_answered for peer in self._peers),
             buddy="" if self._buddy is None else self._buddy.address,
@@ -134,7 +137,9 @@ class Replicator:
                 self._pending.share(self._missed.discard(events.opened))
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
-                self._copy_disputed()
+                self._forget_guests(self._table.read_reopened())
+                disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
+                self._copy_again(disputed)
                 is_complete = not has_overflowed
                 if has_overflowed:
                     log.warn_ratelimited(
@@ -150,9 +155,7 @@ class Replicator:
         opened, closed, abandoned = self._pending.take(due)
         self.counters["ended"] += len(closed) + len(abandoned)
         self._send_to_all(encode_records(Kind.ENDED, closed))
-        if self._local:  # an entry that saw only the server's FIN would take the port's next SYN astray
-            for size, body in join_records(set(closed).difference(select_destinations(closed, self._local))):
-                self._keeper.forget_idle(size, body, LINGER_TIME)
+        self._forget_guests(closed)
         for size, body in join_records(abandoned):
             self._end_everywhere(size, body, LINGER_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
@@ -190,9 +193,15 @@ class Replicator:
                 if keeps:
                     peer.send([*offsets, encode(Kind.COPY, size, body)])
 
-    def _copy_disputed(self) -> None:
-        disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
-        for size, body in join_records(disputed):
+    def _forget_guests(self, ends: Sequence[Ends]) -> None:
+        """Delete those that are idle and have another node's local address. Such an entry, which saw only a
+        part of its end or none, would send the next connection from that port astray."""
+        if self._local:
+            for size, body in join_records(set(ends).difference(select_destinations(ends, self._local))):
+                self._keeper.forget_idle(size, body, LINGER_TIME)
+
+    def _copy_again(self, ends: Iterable[Ends]) -> None:
+        for size, body in join_records(ends):
             self._copy(self._pending.exclude_new(list(filter(is_open, self._table.find(size, body)))))
 
     # ------------------------------------------------------------ changes of members
@@ -251,36 +260,35 @@ class Replicator:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._table.timeouts.copy / 3):
                     await self._copy_all.wait()
-            if self._retry is None:
-                self._retry_delay = RETRY_DELAY
             copies_too = self._copy_all.is_set()
             self._copy_all.clear()
             try:
                 await self._copy_table(copies_too=copies_too)
             except (KeepaliveError, OSError) as error:
                 log.warn_ratelimited(f"Session replication: {error}; trying again")
-                self._copy_again()
+                await asyncio.sleep(1)
+                self._copy_all.set()
 
     async def _copy_table(self, *, copies_too: bool) -> None:
         buddy = self._buddy
-        if copies_too and self._retry is not None:
-            self._retry.cancel()
-            self._retry = None
         async for used, copies in self._table.read_all():
             ours = select_destinations(used + copies if copies_too else used, self._virtual)
             self._copy(self._pending.exclude_new(ours))
             if buddy is not None:
                 await buddy.drain()
-        if copies_too and buddy is not None and self._retry is None and not self._copy_all.is_set():
+        if copies_too and buddy is not None and not self._copy_all.is_set():
             self._copied_at = self._loop.time()
             buddy.ping()
 
-    def _copy_again(self) -> None:
-        """Some copies are missing. The cause may last, and a large table takes long."""
-        self._copied_at = math.inf
-        if self._retry is None:
-            self._retry = self._loop.call_later(self._retry_delay, self._copy_all.set)
-            self._retry_delay = min(2 * self._retry_delay, MAX_COUNT_INTERVAL)
+    async def _retry_repeatedly(self) -> None:
+        """Send refused copies again, unless they have ended. The cause may last, so that is done slowly."""
+        while True:
+            await asyncio.sleep(RETRY_INTERVAL)
+            if some := set(islice(self._refused, MAX_RECORDS)):
+                self._refused -= some
+                with log.guard("copying connections"):
+                    self._copy_again(some)
+                self._copied_at = max(self._copied_at, self._loop.time())
 
     async def _count_repeatedly(self) -> None:
         """Count the connections for the status; the larger the table, the less often."""
@@ -319,7 +327,7 @@ class Replicator:
             self._keeper.add(size, body)
         elif kind is Kind.REFUSED:
             if peer is self._buddy:
-                self._copy_again()
+                self._refused.update(decode_ends(size, body))
         elif found := self._keeper.add(size, body)[0]:
             self.counters["found"] += found
             records = decode_records(size, body)

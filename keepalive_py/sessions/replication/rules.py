@@ -6,6 +6,7 @@
   before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
   taken where they have the server's ends.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
+  The SYN is reported too, because it fails if the answer goes to another node.
 - A packet that belongs to no known connection is dropped for WAIT_TIME and reported, so that we can fetch the
   connection from another node. If nobody knows it, later packets pass, and the sender gets a RST as usual.
   They are known by their sequence number, since the next connection with the same ports needs asking, too.
@@ -18,6 +19,7 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import Final
 
+from keepalive_py.config.blocks.session_replication import TABLE
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.conntrack import PROXIED
@@ -27,8 +29,10 @@ from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions.replication.messages import Settings
 
-NAME: Final = "keepalive_py_replication"
-UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP = range(4784, 4788)  # of nfnetlink_log
+NAME: Final = TABLE
+UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = range(
+    4784, 4789
+)  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
 MAX_REPORTS: Final = 20_000  # packets per second
@@ -62,6 +66,7 @@ def table(settings: Settings) -> Objects:
             is_reply + ACCEPT,
             *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events),
             *_known(_flags(SYN, SYN), rule.set_number(rule.EVENTS, PROTOINFO | DESTROY)),
+            *_known(_flags(SYN, SYN), LIMIT + rule.log_to(SYN_GROUP)),
         ],
         "prerouting": [
             rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,

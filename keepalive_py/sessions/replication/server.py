@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from keepalive_py.kernel.codecs.conntrack_changes import decode_flow
+from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
@@ -20,6 +20,7 @@ from keepalive_py.sessions.replication.messages import (
     Settings,
     decode_addresses,
     encode,
+    encode_records,
 )
 from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import read_messages
@@ -111,7 +112,7 @@ class ReplicationServer:
         if kind in (Kind.COPY, Kind.OPENED):
             created, refused = self._keeper.add(size, body, are_new=kind == Kind.OPENED)
             self._counters["received"] += created
-            return [encode(Kind.REFUSED)] if refused else []
+            return encode_records(Kind.REFUSED, extract_server_ends(refused))
         if kind == Kind.OFFSETS:
             self._keeper.table.expect_offsets(size, body)
         elif kind == Kind.ENDED:

@@ -28,14 +28,9 @@ from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, 
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.sessions import kernel as sessions
+from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.holdings import CLOSING_STATES, ESTABLISHED, OPEN_STATES, Timeouts
 from keepalive_py.sessions.replication.pending import Events
-from keepalive_py.sessions.replication.rules import (
-    ENDED_GROUP,
-    RESET_GROUP,
-    UNKNOWN_GROUP,
-    UNKNOWN_RESET_GROUP,
-)
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import read_setting
 
@@ -64,13 +59,15 @@ class ConnectionTable:
         )
         with socket.fromfd(self._events.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as events:
             attach(events, build_filter(self._socket.port))
-        self.packets = _open_log(UNKNOWN_GROUP, UNKNOWN_DELAY)
-        self.resets = _open_log(UNKNOWN_RESET_GROUP, UNKNOWN_DELAY)
-        self._ended = _open_log(ENDED_GROUP, ENDED_DELAY)
-        self._reset = _open_log(RESET_GROUP, ENDED_DELAY)
+        self.packets = _open_log(rules.UNKNOWN_GROUP, UNKNOWN_DELAY)
+        self.resets = _open_log(rules.UNKNOWN_RESET_GROUP, UNKNOWN_DELAY)
+        self._ended = _open_log(rules.ENDED_GROUP, ENDED_DELAY)
+        self._reset = _open_log(rules.RESET_GROUP, ENDED_DELAY)
+        self._syns = _open_log(rules.SYN_GROUP, ENDED_DELAY)
 
     def close(self) -> None:
-        for each in (self._socket, self._events, self.packets, self.resets, self._ended, self._reset):
+        logs = (self.packets, self.resets, self._ended, self._reset, self._syns)
+        for each in (self._socket, self._events, *logs):
             each.close()
 
     async def read_events(self, virtual: Container[bytes]) -> tuple[Events, bool]:
@@ -98,6 +95,10 @@ class ConnectionTable:
     def read_packets(self) -> set[Ends]:
         """Return the ends of packets that belong to no known connection."""
         return set(nflog.decode_ends(self.packets.read_batch(LOG_BATCH_SIZE)))
+
+    def read_reopened(self) -> list[Ends]:
+        """Return the server's ends of established entries that a SYN has passed."""
+        return nflog.decode_ends(self._syns.read_batch(LOG_BATCH_SIZE), reverse=True)
 
     def read_resets(self) -> dict[Ends, int]:
         """Return the sequence numbers of resets that conntrack has not accepted."""
@@ -141,19 +142,19 @@ class ConnectionTable:
         )
         return {record: timeout for record, timeout in entries if record}
 
-    def create(self, size: int, records: bytes) -> tuple[int, list[Record], int]:
-        """Create copies. Return their number, the connections whose ends are taken, and how many others the
-        kernel has refused. Raises ValueError, KeyError if the records are malformed."""
+    def create(self, size: int, records: bytes) -> tuple[list[Record], list[Record]]:
+        """Create copies. Return the connections whose ends are taken, and others that the kernel has
+        refused. Raises ValueError, KeyError if the records are malformed."""
         length, timeout = RECORDS[size].size, self.timeouts.copy
         answers = self._request(partial(changes.create, size=size, timeout=timeout), records, length)
         errors = {i: outcome(message).errno for i, message in answers}
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
-        taken = [records[i * length : (i + 1) * length] for i in errors if errors[i] == errno.EEXIST]
         for number in set(errors.values()) - {errno.EEXIST}:
             hint = "; raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else ""
             log.warn_ratelimited(f"Session replication: cannot keep copies: {os.strerror(number)}{hint}")
-        return len(records) // length - len(errors), taken, len(errors) - len(taken)
+        failed = {records[i * length : (i + 1) * length]: errors[i] == errno.EEXIST for i in errors}
+        return [each for each in failed if failed[each]], [each for each in failed if not failed[each]]
 
     def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
         """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
@@ -211,7 +212,8 @@ def _read_timeouts() -> Timeouts:
     def read(name: str) -> int:
         return int(read_setting(f"/proc/sys/net/netfilter/nf_conntrack_{name}"))
 
-    tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in (ESTABLISHED, *CLOSING_STATES)}
+    states = (ESTABLISHED, *CLOSING_STATES)
+    tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in states}
     return Timeouts(sessions.copy_time(), tcp, read("tcp_timeout_unacknowledged"))
 
 
