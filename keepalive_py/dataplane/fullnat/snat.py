@@ -16,20 +16,26 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
+from keepalive_py.config.blocks.session_replication import TABLE as REPLICATION_TABLE
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fullnat.moved_connections import recounted
 from keepalive_py.dataplane.fullnat.older_flows import OlderFlows
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
-from keepalive_py.dataplane.interface import Dataplane, StepError
+from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.layer import Layer
+from keepalive_py.dataplane.nftables.flows import ConnectionCounts
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED
+from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
+from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.net import Address, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
@@ -245,6 +251,7 @@ class FullnatSnatDataplane(SnatDataplane):
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
         super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
         self._older_flows = OlderFlows(namespace)
+        self._counts = ConnectionCounts()
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         added = {step.key for step in steps if isinstance(step, AddDestination)} - self._fullnat_services
@@ -253,6 +260,13 @@ class FullnatSnatDataplane(SnatDataplane):
             key for key in added & self._fullnat_services if key.protocol is Protocol.UDP
         )
         return refusals
+
+    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        counters = await super().counters(servers=servers)
+        if not servers or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace):
+            return counters
+        recount = partial(recounted, counters, await self._ipvs.read(), self._counts)
+        return await asyncio.to_thread(run_in, self._namespace, recount)
 
     async def close(self) -> None:
         await self._older_flows.wait()

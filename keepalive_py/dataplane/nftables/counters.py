@@ -7,16 +7,14 @@ from collections import Counter, defaultdict
 from typing import Final
 
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
-from keepalive_py.dataplane.nftables import flows, services
-from keepalive_py.dataplane.nftables.flows import Member
+from keepalive_py.dataplane.nftables import services
+from keepalive_py.dataplane.nftables.flows import ConnectionCounts
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.kernel.codecs.nft_frame import kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.table import ServiceKey, Table
 
 RATE_INTERVAL: Final = 2.0  # s that two readings are apart at least, if rates are computed from them
-QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
-SCAN_PAUSE: Final = 20  # times its duration
 ZEROS: Final = (0, 0, 0, 0, 0)
 
 # By the name of a kind and the key of a counter: connections, packets in and out, bytes in and out.
@@ -29,9 +27,7 @@ class Statistics:
     def __init__(self) -> None:
         self._earlier: tuple[float, Totals] | None = None
         self._rates: Totals = {}
-        self._connections = Counter[tuple[Member, bool]]()
-        self._scan_due = 0.0
-        self._scanned: Table = {}
+        self._connections = ConnectionCounts()
 
     def read(
         self, kernel: NamedTable, placed: list[PlacedService], *, servers: bool
@@ -45,17 +41,8 @@ class Statistics:
                 key: ServiceCounters(Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS)), {})
                 for key, name in names.items()
             }
-        self._scan(table)
+        self._connections.update(table)
         return {each.entry.service.key: self._of_service(kernel, each, totals) for each in placed}
-
-    def _scan(self, table: Table) -> None:
-        """Count the connections. A count from before a change is not used: a drain would end too early."""
-        if time.monotonic() < self._scan_due and table == self._scanned:
-            return
-        began = time.thread_time()
-        self._connections, self._scanned = flows.count(table), table
-        cost = time.thread_time() - began
-        self._scan_due = time.monotonic() + SCAN_PAUSE * cost if cost > QUICK_SCAN else 0.0
 
     def _update_rates(self, totals: Totals) -> None:
         now = time.monotonic()
@@ -86,7 +73,7 @@ class Statistics:
         destinations = {}
         for endpoint in placed.entry.destinations:
             target = services.target_of(key, endpoint)
-            active, inactive = (self._connections[(key, endpoint), state] for state in (True, False))
+            active, inactive = self._connections.of((key, endpoint))
             server = target if kind.with_port else endpoint.address.packed
             destinations[endpoint] = counters(server, active, inactive, clients[target])
         return ServiceCounters(counters(b""), destinations)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from ipaddress import ip_address
@@ -14,6 +15,8 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
 
 MAX_REQUESTS: Final = 500  # of one send
+QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
+SCAN_PAUSE: Final = 20  # times its duration
 
 Member = tuple[ServiceKey, Endpoint]  # a real server of a service
 Path = tuple[int, bytes, int, bytes, int]  # protocol, virtual address and port, server's address and port
@@ -48,6 +51,28 @@ def count(table: Table) -> Counter[tuple[Member, bool]]:
         if member := next((each for each in _members(path, marks) if _has(table, each)), None):
             counts[member, state == "ESTABLISHED"] += number
     return counts
+
+
+class ConnectionCounts:
+    """The latest result of `count`."""
+
+    def __init__(self) -> None:
+        self._counts = Counter[tuple[Member, bool]]()
+        self._due = 0.0
+        self._table: Table = {}
+
+    def update(self, table: Table) -> None:
+        """A count from before a change is not used: a drain would end too early."""
+        if time.monotonic() < self._due and table == self._table:
+            return
+        began = time.thread_time()
+        self._counts, self._table = count(table), table
+        cost = time.thread_time() - began
+        self._due = time.monotonic() + SCAN_PAUSE * cost if cost > QUICK_SCAN else 0.0
+
+    def of(self, member: Member) -> tuple[int, int]:
+        """Return the active and the inactive connections."""
+        return self._counts[member, True], self._counts[member, False]
 
 
 def delete_stale(table: Table, removed: Collection[Member], added: Collection[ServiceKey]) -> None:

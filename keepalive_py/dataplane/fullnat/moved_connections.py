@@ -1,0 +1,31 @@
+"""The numbers of connections of IPVS in a cluster with session replication.
+
+IPVS counts a connection that began here although it has ended on another node, and none that has moved here.
+Connection tracking knows both.
+"""
+
+from __future__ import annotations
+
+from keepalive_py.config.model import Forwarding
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.dataplane.nftables.flows import ConnectionCounts
+from keepalive_py.plan.table import ServiceKey, Table
+
+
+def recounted(
+    counters: dict[ServiceKey, ServiceCounters], table: Table, counts: ConnectionCounts
+) -> dict[ServiceKey, ServiceCounters]:
+    """Replace the active and inactive connections of the servers with NAT. Blocks."""
+    counts.update(table)
+    result = dict(counters)
+    for key in counters.keys() & table.keys():
+        servers = dict(counters[key].destinations)
+        for endpoint in servers.keys() & table[key].destinations.keys() if key.endpoint else ():
+            if table[key].destinations[endpoint].forwarding is Forwarding.NAT:
+                active, inactive = counts.of((key, endpoint))
+                servers[endpoint] = replace(
+                    servers[endpoint], active_connections=active, inactive_connections=inactive
+                )
+        result[key] = replace(counters[key], destinations=servers)
+    return result
