@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final
 
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
@@ -245,7 +246,9 @@ class Path:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):
             return failed(Step.WAY_BACK, replace(unbound, severity=self._severity))
         vip = self.service.address
-        if vip is not None and vip in self._checks.managed and not self._host.is_local(vip):
+        by_bgp = next((link for link in self._host.links.values() if link.name == LOCAL_INTERFACE), None)
+        is_elsewhere = vip is not None and vip in self._checks.managed and not self._host.is_local(vip)
+        if is_elsewhere or (by_bgp and not by_bgp.is_up):
             return untested(Step.WAY_BACK, "the local addresses may be routed to the node that serves")
         evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
         remedy = "on the server: admit the local addresses in the firewall"
@@ -253,7 +256,10 @@ class Path:
             what = "the server's firewall does not admit a local address"
             return self._failed(Step.SERVER, "local_address_filtered", what, evidence, remedy)
         what = "the answers to a local address do not come back to this node"
-        remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
+        if by_bgp:
+            remedy += "; and here: load the output of `keepalive-ctl render` into the routing daemon again"
+        else:
+            remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
         return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
 
     def _packet_size(self, prober: Prober) -> Iterator[Finding]:

@@ -1,0 +1,73 @@
+"""The routes for the local addresses come and go with what the node can do."""
+
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide
+from keepalive_py.announcer.policy import VipState
+from keepalive_py.health.eligibility import Tristate
+from keepalive_py.node.drains import ALL, Drain
+
+A, B = ip_address("192.0.2.10"), ip_address("192.0.2.11")
+OWN, RANGE = ip_network("10.200.1.2/31"), ip_network("10.200.0.0/16")
+YES, NO, UNKNOWN = Tristate
+CONFIG = """
+bgp_announcer {{
+    prefix 192.0.2.0/24
+    state_directory {directory}
+    drain_time 1
+}}
+session_replication {{
+    member 10.3.0.1\n member 10.3.0.2\n local_range 10.200.0.0/16\n certificate /c.pem\n key /c.key
+}}
+local_address_group local {{\n 10.200.1.2-10.200.1.3\n }}
+virtual_server 192.0.2.10 80 {{
+    lvs_sched rr\n lvs_method FNAT\n laddr_group_name local\n protocol TCP\n delay_loop 1
+    real_server 10.3.0.11 80 {{\n TCP_CHECK {{\n retry 0\n }}\n }}
+}}
+"""
+
+
+@pytest.mark.parametrize(
+    ("state", "fitness", "before", "after"),
+    [
+        (VipState.ANNOUNCED, NO, False, True),  # until `withdraw_after`
+        (VipState.DRAINING, YES, True, True),
+        (VipState.WITHDRAWN, YES, True, True),  # drained, and it forwards
+        (VipState.WITHDRAWN, NO, True, False),
+        (VipState.NOT_ANNOUNCED, YES, False, True),  # before the address
+        (VipState.NOT_ANNOUNCED, NO, True, False),
+        (VipState.NOT_ANNOUNCED, UNKNOWN, True, True),
+        (VipState.NOT_ANNOUNCED, UNKNOWN, False, False),
+    ],
+)
+def test_they_follow_the_addresses_of_fullnat_only(state, fitness, before, after):
+    local = LocalRoutes((OWN,), (RANGE,), frozenset([A]))
+    vips = {A: state, B: VipState.ANNOUNCED}
+    assert decide(vips, {A: fitness, B: YES}, (), local, took_answers=before).takes_answers is after
+
+
+@pytest.mark.parametrize(("blocked", "after"), [((), True), ((B,), False)])
+def test_an_address_that_bgp_does_not_bring_keeps_them_unless_it_is_blocked(blocked, after):
+    local = LocalRoutes((OWN,), (RANGE,), frozenset([A, B]))
+    assert (
+        decide({A: VipState.NOT_ANNOUNCED}, {A: NO}, blocked, local, took_answers=True).takes_answers is after
+    )
+
+
+def test_a_local_route_of_an_earlier_file_should_not_be_exported():
+    earlier, foreign = ip_address("10.200.1.9"), ip_network("10.9.0.0/24")
+    announcement = Announcement({A: VipState.ANNOUNCED}, LocalRoutes((OWN,), (RANGE,)), takes_answers=True)
+    assert announcement.exports([earlier, foreign]) == {A: True, OWN: True, RANGE: True, earlier: False}
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+async def test_a_stop_that_keeps_the_table_keeps_them_only_with_an_address(mock_daemon, tmp_path, is_drained):
+    lb = await mock_daemon(CONFIG.format(directory=tmp_path))
+    if is_drained:
+        lb.announcer.task.drains.change(ALL, Drain())
+    await lb.advance(10)
+    assert lb.network.links()["kalocal"].up
+    await lb.announcer.release(keep_table=True)
+    assert lb.network.links()["kalocal"].up is not is_drained
