@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import ClassVar, Final
 
 from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem, matching_paths
+from keepalive_py.sources.registered import EMPTY_POOL, is_unwritten_pool
 
 __all__ = ["FileSystem", "content_of", "exposure"]
 
@@ -30,7 +31,7 @@ class FileSystem:
         try:
             return self._read(os.fsencode(path))
         except (FileNotFoundError, NotADirectoryError):
-            return SourceProblem.MISSING
+            return EMPTY_POOL if is_unwritten_pool(path) else SourceProblem.MISSING
         except (OSError, ValueError):  # ValueError: a NUL in the name
             return SourceProblem.UNREADABLE
 
@@ -46,6 +47,8 @@ class FileSystem:
             raise
 
     def glob(self, pattern: str) -> list[str]:
+        if is_unwritten_pool(pattern):
+            return [pattern]
         return matching_paths(pattern, self._names_in, os.path.lexists)
 
     def _names_in(self, directory: str) -> Iterable[str]:

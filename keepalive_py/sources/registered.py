@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 __all__ = [
     "ALLOW_EMPTY", "EMPTY_POOL", "INCLUDED", "PoolTexts", "Pools", "TemplateInputs", "is_empty_used",
-    "is_pool_file",
+    "is_pool_file", "is_unwritten_pool",
 ]  # fmt: skip
 
 INCLUDED: Final = "registered"  # directory of the files that a virtual server can include
@@ -44,6 +45,13 @@ def is_pool_file(path: str, state_directory: str) -> bool:
     return bool(state_directory) and (
         os.path.realpath(directory) == os.path.realpath(f"{state_directory}/{INCLUDED}")
     )
+
+
+def is_unwritten_pool(path: str) -> bool:
+    """Tell whether this is a pool in the unit's state directory that no server has joined yet, or that a new
+    node has not fetched yet. It reads as empty."""
+    is_pool = re.fullmatch(rf"/var/lib/keepalive_py/{INCLUDED}/[\w.-]+\.conf", path)
+    return bool(is_pool) and not os.path.lexists(path)
 
 
 class TemplateInputs(NamedTuple):
