@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 import pytest
-from test_reference_system import LONG, Machine
+from lab.debian import LONG, Machine
 
 from keepalive_py.lab.namespace import Namespace, link
 

@@ -19,11 +19,12 @@ TARGETS = ("basic", "multi-user", "network-online", "shutdown", "sysinit")
 # The checkout and the interpreter's environment, which may be in /tmp or on another file system.
 PROGRAM_FILES = (str(Path(__file__).resolve().parents[2]), sys.prefix)
 
-# This machine's files with a layer in memory above them: nothing that happens inside changes the machine.
+# This machine's files, or those of tests/image/build-root, with a layer in memory above them: nothing that
+# happens inside changes the machine.
 BOOT = f"""
 set -e
 mkdir -p $HERE/layer && mount -t tmpfs layer $HERE/layer && cd $HERE/layer && mkdir upper work root
-mount -t overlay -o lowerdir=/,upperdir=$PWD/upper,workdir=$PWD/work overlay root
+mount -t overlay -o lowerdir=${{KEEPALIVE_ROOT:-/}},upperdir=$PWD/upper,workdir=$PWD/work overlay root
 mount -t proc proc root/proc
 mount -t sysfs sys root/sys
 mount -t cgroup2 cgroup root/sys/fs/cgroup
@@ -41,7 +42,7 @@ exec chroot root /usr/bin/env -i container=lab SYSTEMD_UNIT_PATH={UNITS} \\
     SYSTEMD_GENERATOR_PATH=/none SYSTEMD_ENVIRONMENT_GENERATOR_PATH=/none \\
     {PROGRAM} --system --unit=basic.target --log-target=console --log-level=info --show-status=no
 """
-OWN_CGROUP = 'mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec unshare --cgroup --uts "$@"'
+OWN_CGROUP = 'echo $$ >"$0/cgroup.procs" && exec unshare --cgroup --uts "$@"'
 
 
 class Systemd:
@@ -53,6 +54,8 @@ class Systemd:
     def __init__(self, namespace: Namespace, directory: Path, cgroup: Path | None = None) -> None:
         self.namespace = namespace
         self.log = directory / "systemd.log"
+        if cgroup:
+            cgroup.mkdir(parents=True, exist_ok=True)
         apart = ["sh", "-c", OWN_CGROUP, str(cgroup)] if cgroup else []
         with self.log.open("w") as log:
             self.child = namespace.call(

@@ -1,0 +1,87 @@
+"""Run operations on one system, and judge them."""
+
+import math
+import random
+import time
+
+from lab.soak import laws
+from lab.soak.guide import NODES
+from lab.soak.operations import OPERATIONS, Turn
+from lab.soak.site import SHOP, VIP, Site
+from lab.soak.traffic import Traffic
+
+
+def soak(directory, dataplane, seed, *, count=math.inf, seconds=math.inf, names=()):
+    """Print each operation, and return all that was wrong. `names` selects operations."""
+    with Site(directory, dataplane) as site:
+        try:
+            site.build()
+            return Run(site, seed, names).run(count, seconds)
+        finally:
+            site.save_logs()
+
+
+class Run:
+    def __init__(self, site, seed, names):
+        self.site, self.seed, self.chance = site, seed, random.Random(seed)
+        self.operations = [each for each in OPERATIONS if not names or each.__name__ in names]
+        self.turns, self.samples, self.wrong, self.judged = [], [], [], 0
+
+    def say(self, text):
+        print(f"{time.strftime('%T')} seed {self.seed}: {text}", flush=True)
+
+    def note(self, violations):
+        for text in violations:
+            self.say(f"WRONG: {text}")
+            self.wrong.append(text)
+
+    def run(self, count, seconds):
+        self.settle()
+        self.traffic, deck, end = Traffic(self.site, self.seed), [], time.monotonic() + seconds
+        while len(self.turns) < count and time.monotonic() < end:
+            deck = deck or self.chance.sample(self.operations, len(self.operations))
+            try:
+                self.take_turn(deck.pop())
+            except AssertionError as error:  # the system is in no known state now
+                self.note([f"{self.turns[-1].name}: {error}"])
+                break
+        self.traffic.finish()
+        time.sleep(laws.FORGET_TIME + 0.1)
+        self.judge_connections()
+        self.note([*laws.wrong_logs(self.site), *laws.growth(self.samples)])
+        self.summarize()
+        return self.wrong
+
+    def take_turn(self, operation):
+        n, r = self.chance.choice(NODES), self.chance.choice(sorted(self.site.weights))
+        turn = Turn(self.site, self.chance, operation.__name__, n, r, time.time())
+        self.turns.append(turn)
+        operation(turn)
+        self.settle()
+        turn.ended = time.time()
+        self.say(f"{len(self.turns)}. {turn.name}, node{turn.n}, server{r}: {turn.ended - turn.began:.1f} s")
+        self.note(laws.wrong_verdicts(self.site, turn.n, self.chance.choice((VIP, SHOP))))
+        self.judge_connections()
+        self.samples.append(laws.resources(self.site))
+
+    def settle(self):
+        site = self.site
+        site.wait(lambda: not any(laws.unsettled(site)), lambda: "; ".join(laws.unsettled(site)))
+        for n in NODES:  # a real node does not share its processors with eight machines and a test
+            site.node[n].run("renice", "-10", str(site.status(n)["session_replication"]["pid"]))
+
+    def judge_connections(self):
+        failed = self.traffic.failed[self.judged :]
+        self.judged += len(failed)
+        self.note(f"lost {each}" for each in failed if not any(laws.may_cost(t, each) for t in self.turns))
+        self.note(laws.wrong_holdings(self.site, self.traffic, self.turns))
+
+    def summarize(self):
+        failed, quarter = self.traffic.failed, len(self.samples) // 4
+        removals = [turn for turn in self.turns if turn.lost_servers]
+        dead = sum(any(laws.may_cost(turn, each) for turn in removals) for each in failed)
+        self.say(f"{len(self.turns)} operations, {len(self.wrong)} violations")
+        self.say(f"{len(failed)} of {self.traffic.count} connections failed, {dead} with their server")
+        for name in self.samples[0] if quarter else ():
+            peaks = (max(each[name] for each in self.samples[i * quarter :][:quarter]) for i in range(4))
+            self.say(f"most {name} in each quarter: {', '.join(map(str, peaks))}")

@@ -1,0 +1,170 @@
+"""The system of the guide, with more services and shorter timers."""
+
+import contextlib
+import json
+import re
+import subprocess
+
+from keepalive_py.cli.client import Client
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.lab.namespace import Namespace
+from keepalive_py.lab.waiting import eventually
+from lab import table
+from lab.debian import Machine
+from lab.soak import guide
+from lab.soak.guide import NODES, SERVERS, SWITCHES
+from lab.systemd import UNITS
+
+VIP, SHOP, UDP_PORT, RANGE = "192.0.2.10", "192.0.2.11", 5300, "10.200.0.0/16"
+SHARED, OWN = "/etc/keepalived/keepalived.conf", "/etc/keepalived/keepalive_py.conf"
+STATE, LOG = "/var/lib/keepalive_py", "/var/log/keepalive-py.log"
+INTERFACES = ("kavip", "kadrain", "kahold", "kalocal")
+SERVICE = r'([\d.]+) \. (\d+) comment "number=(\d+)'  # in nftables
+SERVER = r'(0x\w+) \. 10\.3\.0\.1(\d) \. \d+ comment "position=\d+ method=FNAT weight=(\d+)'
+PATIENCE = 90.0  # s for any condition
+# Operations follow each other within seconds, and all machines share the processors of this one.
+ANNOUNCER = "hold_down 1\ndamping_half_life 0\ndrain_time 1\npoll 1\nconfirm_time 2\nbfd_interval 600\n"
+DROP_INS = {
+    "keepalive-py": f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nStandardError=append:{LOG}\n",
+    "keepalive-py-realserver": f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nStandardError=append:{LOG}\n",
+    "bird": "[Unit]\nStartLimitIntervalSec=0\n[Service]\nNice=-10\n",
+    "nginx": "[Unit]\nStartLimitIntervalSec=0\n",
+    "etcd": "[Unit]\nStartLimitIntervalSec=0\n[Service]\nEnvironment=GOMAXPROCS=1 "
+    "ETCD_HEARTBEAT_INTERVAL=250 ETCD_ELECTION_TIMEOUT=1500\n",
+}
+REGISTER = """[Unit]\nStartLimitIntervalSec=0\n[Service]
+ExecStart=/usr/local/bin/keepalive-ctl register shop 10.3.0.1%d:80 --cluster web --endpoint http://10.3.0.1:2379
+"""
+# A veth passes on the hash of the sender's socket, which changes with a retransmission.
+HASH_HEADERS = "sysctl -q net.ipv4.fib_multipath_hash_fields=0x37 net.ipv4.fib_multipath_hash_policy=3"
+
+
+class Site(contextlib.ExitStack):
+    """`weights` are by server, `registered` the servers of SHOP, and `extra_port` one more service of VIP."""
+
+    def __init__(self, directory, dataplane):
+        super().__init__()
+        self.directory, self.dataplane, self.machines = directory, dataplane, {}
+        self.weights, self.registered, self.extra_port = {1: 1, 2: 1}, set(), 0
+
+    def build(self):
+        for name in guide.NAMES:
+            self.machines[name] = self.enter_context(contextlib.closing(Machine(name, self.directory)))
+        self.client = self.machines["client"]
+        self.node, self.switch, self.server = (
+            {number: self.machines[f"{kind}{number}"] for number in numbers}
+            for kind, numbers in (("node", NODES), ("switch", SWITCHES), ("server", SERVERS))
+        )
+        self.bridge = self.enter_context(contextlib.closing(Namespace("bridge")))
+        guide.wire(self.machines, self.bridge)
+        for machine in self.machines.values():
+            for unit, text in DROP_INS.items():
+                machine.write(f"{UNITS}/{unit}.service.d/soak.conf", text)
+        for node in self.node.values():  # the kernel may lack the module dummy
+            for name in INTERFACES:
+                node.shell(f"ip link add {name} type dummy || ip link add {name}2 up type veth peer {name}")
+        guide.follow(self.machines, self._adapt)
+        self._template = self.node[1].path(SHARED).read_text()
+        for machine in (self.client, *self.switch.values()):
+            machine.shell(HASH_HEADERS)
+        self.client.shell("sysctl -q net.ipv4.fib_multipath_hash_seed=1 || true")  # since Linux 6.11
+        for number, server in self.server.items():
+            server.write(f"{UNITS}/register.service", REGISTER % number)
+            self.register(number, is_member=True)
+        self.publish(1, "--at-once")
+
+    def _adapt(self, script):
+        options = f"s/^DAEMON_ARGS=./&--log-console --dataplane {self.dataplane} /"
+        start = "systemctl enable --now keepalive-py\n"
+        return (
+            script.replace("bgp_announcer {\n", f"bgp_announcer {{\n{ANNOUNCER}")
+            .replace("cluster {\n", "cluster {\nsettle_time 0.5\n")
+            .replace(start, f"sed -i '{options}' /etc/default/keepalive-py\n{start}")
+        )
+
+    # ------------------------------------------------------------ the configuration
+
+    def services(self):
+        """Return what should be in the kernel: by address and port, the weights of the servers."""
+        wanted = {(VIP, port): self.weights for port in (80, UDP_PORT, self.extra_port) if port}
+        return {**wanted, (SHOP, 80): dict.fromkeys(self.registered, 1)}
+
+    def shared_file(self):
+        """Return the guide's virtual server, once for each service."""
+        head = self._template.partition("    real_server")[0].replace("delay_loop 2", "delay_loop 1")
+        text = head.replace(VIP, SHOP) + f"include {STATE}/registered/shop.conf\n}}\n"
+        check = "TCP_CHECK {\nconnect_port 80\nconnect_timeout 2\n}"
+        for port in filter(None, (80, UDP_PORT, self.extra_port)):
+            protocol, target = ("UDP", UDP_PORT) if port == UDP_PORT else ("TCP", 80)
+            text += head.replace(" 80 {", f" {port} {{").replace("TCP", protocol)
+            for number, weight in sorted(self.weights.items()):
+                text += f"real_server 10.3.0.1{number} {target} {{\nweight {weight}\n{check}\n}}\n"
+            text += "}\n"
+        return text
+
+    def publish(self, n, options=""):
+        self.node[n].write(SHARED, self.shared_file())
+        self.ctl(n, f"cluster config put {options}")
+
+    def register(self, number, *, is_member):
+        self.server[number].shell(f"systemctl {'start' if is_member else 'stop'} register")
+        (self.registered.add if is_member else self.registered.remove)(number)
+
+    # ------------------------------------------------------------ commands and readings
+
+    def ctl(self, n, words, expected=0):
+        """Raise AssertionError for another exit status."""
+        self.node[n].shell(f"status=0; keepalive-ctl {words} >&2 || status=$?; [ $status = {expected} ]")
+
+    def status(self, n):
+        """Return {} if the daemon does not answer."""
+        try:
+            return Client(str(self.node[n].path("/run/keepalive_py/control.sock"))).get("/v1/status")
+        except (KeepaliveError, OSError):
+            return {}
+
+    def problems(self, n):
+        return {problem["kind"] for problem in self.status(n).get("problems", ())}
+
+    def routes(self, s):
+        """Return the nodes to which a switch sends, by prefix."""
+        listed = json.loads(self.switch[s].namespace.output(["ip", "-j", "route", "show", "proto", "bird"]))
+        return {
+            route["dst"]: {int(hop["gateway"].split(".")[2]) for hop in route.get("nexthops", [route])}
+            for route in listed
+        }
+
+    def attracted(self, n):
+        """Return the prefixes that a switch sends to this node."""
+        return {prefix for s in SWITCHES for prefix, nodes in self.routes(s).items() if n in nodes}
+
+    def kernel_services(self, n):
+        """Return the table of a node, in the form of `services`."""
+        space = self.node[n].namespace
+        if self.dataplane == "ipvs":
+            return {
+                (key.split()[1].partition(":")[0], int(key.partition(":")[2])): {
+                    int(server.partition(":")[0][-1]): weight for server, weight in servers.items()
+                }
+                for key, servers in table.weights(space).items()
+            }
+        text, found = space.output(["nft", f"list table inet {SERVICES_TABLE}"]), {}
+        services = {number: (address, int(port)) for address, port, number in re.findall(SERVICE, text)}
+        for number, server, weight in re.findall(SERVER, text):
+            found.setdefault(services.get(str(int(number, 16))), {})[int(server)] = int(weight)
+        return found
+
+    def established(self, n):
+        """Return the clients' ports of the connections that a node has as open, used or as copies."""
+        command = ["conntrack", "-L", "-p", "tcp", "--state", "ESTABLISHED", "--dst-nat"]
+        lines = self.node[n].namespace.output(command).splitlines()
+        return {int(re.search(r"sport=(\d+)", line)[1]): line for line in lines}
+
+    def wait(self, condition, what):
+        return eventually(condition, within=PATIENCE, what=what, every=0.25)
+
+    def save_logs(self):
+        for name, machine in self.machines.items():
+            with contextlib.suppress(OSError, subprocess.SubprocessError):
+                (self.directory / f"{name}.log").write_text(machine.path(LOG).read_text())
