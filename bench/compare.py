@@ -2,9 +2,9 @@
 
     bench/compare.py [--servers 10000] [--windows 7] [--reloads 1000]
 
-It prints the tables of check_costs.py, with the programs together and alone. A third table has the CPU time
-of starts, reloads and `-t`, the memory, and the longest pause of the checks during a reload; there the
-programs run alternately. CPU time and memory (PSS) include child processes.
+It prints the tables of check_costs.py, with the programs together and alone, and that of python_checks.py.
+The last table has the CPU time of starts, reloads and `-t`, the memory, and the longest pause of the checks
+during a reload; there the programs run alternately. CPU time and memory (PSS) include child processes.
 
 With 10,000 real servers it takes minutes, because a reload of keepalived 2.2.7 does.
 
@@ -34,6 +34,7 @@ from functools import partial
 from pathlib import Path
 
 import check_costs
+import python_checks
 from isolated import isolate
 
 from keepalive_py.cli.takeover.programs import children
@@ -318,6 +319,9 @@ def main() -> int:
     exceeded = False
     for alone in (False, True) if arguments.windows else ():
         exceeded |= check_costs.compare(list(check_costs.KINDS), arguments.windows, alone=alone)
+        print()
+    if arguments.windows:
+        exceeded |= python_checks.compare(arguments.windows)
         print()
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)

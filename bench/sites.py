@@ -141,9 +141,16 @@ class Site:
         return process
 
     def start(
-        self, kind: str, count: int, interval: float, *, victim_of: int = 0, dataplane: str = "memory"
+        self,
+        kind: str,
+        count: int,
+        interval: float,
+        *,
+        victim_of: int = 0,
+        dataplane: str = "memory",
+        block: str = "",
     ) -> None:
-        """Check `count` servers. One in `victim_of` has its address in VICTIMS."""
+        """Check `count` servers. One in `victim_of` has its address in VICTIMS. `block`: another check."""
         self._kind, file, tally = kind, self.directory / "config", self.directory / "tally"
         servers = [
             IPv4Address("10.80.0.1" if victim_of and n % victim_of == 0 else "10.64.0.1") + n
@@ -151,7 +158,8 @@ class Site:
         ]
         pools = [servers[first : first + POOL_SIZE] for first in range(0, count, POOL_SIZE)]
         write = haproxy_file if self.program == "HAProxy" else keepalived_file
-        file.write_text("\n".join(write(KINDS[kind], pools, interval)).replace("TALLY", str(tally)) + "\n")
+        check = KINDS[kind]._replace(block=block or KINDS[kind].block)
+        file.write_text("\n".join(write(check, pools, interval)).replace("TALLY", str(tally)) + "\n")
         words = ["-nlGC", "-f", file, "-p", self.directory / "pid", "-c", self.directory / "checkers.pid"]
         ours = [sys.executable, "-m", "keepalive_py", "--dataplane", dataplane, "--control", self.control]
         command = {

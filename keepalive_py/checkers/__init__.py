@@ -22,7 +22,15 @@ MODULES: Final = {  # in the order of docs/reference.md
     "TOA_CHECK": "toa",
     "AGENT_CHECK": "agent",
     "REDIS_CHECK": "redis",
+    "EXPECT_CHECK": "expect",
+    "PYTHON_CHECK": "called.python",
+    "MYSQL_CHECK": "called.mysql",
+    "PGSQL_CHECK": "called.pgsql",
+    "LDAP_CHECK": "called.ldap",
+    "GRPC_CHECK": "called.grpc",
 }
+# The daemon imports these with the first file that has them, and all others at its start.
+ON_DEMAND: Final = ("EXPECT_CHECK", "PYTHON_CHECK", "MYSQL_CHECK", "PGSQL_CHECK", "LDAP_CHECK", "GRPC_CHECK")
 
 
 class Registry(Mapping[str, Checker]):

@@ -168,6 +168,14 @@ class Calculate:
 
 
 @dataclass(frozen=True, slots=True)
+class Call:
+    """Call the Python function of a check in a worker process, which enforces the timeout. Result: Verdict.
+    `check` is a `CalledCheck`."""
+
+    check: Any
+
+
+@dataclass(frozen=True, slots=True)
 class Warn:
     """Log a flaw of the server that does not fail the check, at most once a minute. Result: None."""
 
@@ -197,6 +205,7 @@ Operation = (
     | RequestWithTcpOption
     | Run
     | Calculate
+    | Call
     | Warn
 )
 Probe = Generator[Operation, Any, Verdict]

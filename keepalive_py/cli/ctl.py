@@ -29,6 +29,7 @@ FILES = (
     "doctor",
     "daemon.lists",
     "daemon.check",
+    "try_checks",
     "daemon.dashboard",
     "daemon.events",
     "daemon.vrrp",

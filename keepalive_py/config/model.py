@@ -155,3 +155,8 @@ class Config:
     link_delays: tuple[LinkDelay, ...] = ()
     extensions: Mapping[str, tuple[object, ...]] = field(default_factory=dict)
     files: tuple[str, ...] = field(default=(), compare=False)
+
+    def has_python_checks(self) -> bool:
+        return any(
+            each.IN_WORKER for vs in self.virtual_servers for rs in vs.real_servers for each in rs.checks
+        )

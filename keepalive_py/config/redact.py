@@ -18,7 +18,7 @@ from keepalive_py.config.secret import HIDDEN
 __all__ = ["has_secret", "redact", "secret_keywords"]
 
 # Those of checkers, which this package cannot import.
-CHECK_SECRETS: Final = ("http_header", "password")
+CHECK_SECRETS: Final = ("http_body", "http_header", "password", "secret_option", "send")
 # A value ends with its line; a backslash at the end continues it (keepalived.conf(5)).
 _VALUE: Final = r"((?:[^\n]*\\\n)*[^\n]*)"
 _NO_SECRET: Final = r"\{|\d+[ \t]+file[ \t]+\S"  # a block, and `password ID file PATH`

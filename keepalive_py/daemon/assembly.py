@@ -14,7 +14,7 @@ from keepalive_py.announcer.component import Announcer
 from keepalive_py.announcer.routing import client_class
 from keepalive_py.announcer.service_status import ServiceSource
 from keepalive_py.announcer.vip_addresses import DriftHandler
-from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers import ON_DEMAND, REGISTRY
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.membership import NodeParts
@@ -67,7 +67,7 @@ __all__ = ["Assembly"]
 LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")  # they take long, so the start does not wait for them
 
 # What other programs load when a file has it, the daemon loads now: a reload can bring any of it.
-dict(REGISTRY)
+[REGISTRY[kind] for kind in REGISTRY if kind not in ON_DEMAND]
 programs.compiled()
 for declare in EXTRA_BLOCKS.values():
     declare()
@@ -189,6 +189,7 @@ class Assembly:
                 dataplane.name, state.path
             ),  # after the announcer, which withdraws while they exist
             balancer.event_checks,
+            host.create_python_checks(basic.engine),
             balancer.overrides,
             balancer.flow_expiry,
             cluster_drains,

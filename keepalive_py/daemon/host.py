@@ -19,6 +19,7 @@ from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.client_address.component import ModuleKeeper
 from keepalive_py.cluster.gateway import Gateway
+from keepalive_py.component import Component
 from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.config.model import Config
@@ -34,6 +35,7 @@ from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.python_checks.component import PythonChecks
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -67,6 +69,9 @@ class Host(BasicHost):
 
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
         return Probes(engine, REGISTRY, on_verdict)
+
+    def create_python_checks(self, engine: Engine) -> Component:
+        return PythonChecks(engine)
 
     def is_takeover(self) -> bool:
         return is_takeover()

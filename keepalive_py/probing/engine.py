@@ -24,6 +24,7 @@ from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system.log import LogOnce
 
 if TYPE_CHECKING:
+    from keepalive_py.probing.probe import StartCall
     from keepalive_py.probing.sockets import SockAddr
 
 __all__ = ["Engine", "OnError"]
@@ -82,6 +83,7 @@ class Engine:
         self.launcher = create_launcher(self.reactor, resolve)
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
+        self.start_call: StartCall | None = None  # set by `python_checks`
         self._registry = registry
         self._queue = StartQueue(limits or Limits(), self.statistics)
         self._errors = ErrorReporter(on_error, clock)
@@ -196,6 +198,11 @@ class Engine:
             self._start_due()
             self.reactor.run_backlog()
             self.reactor.dispatch()
+        self._set_timer()
+
+    def run_soon(self, callback: Callable[[], None]) -> None:
+        """Call `callback` in the next round. A result from outside of the engine takes this way in."""
+        self.reactor.backlog.append(callback)
         self._set_timer()
 
     def lag(self) -> float:

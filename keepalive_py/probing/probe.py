@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 from keepalive_py.checkers.operations import (
     Calculate,
+    Call,
     Connect,
     GetSource,
     OpenDatagram,
@@ -38,7 +39,7 @@ from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, sockaddr
 from keepalive_py.probing.tls import TlsConnection
 from keepalive_py.system import log
 
-__all__ = ["ProbeContext", "ProbeRun"]
+__all__ = ["ProbeContext", "ProbeRun", "StartCall", "Task"]
 
 MAX_READS: Final = 16  # in a row, before other probes get their turn
 CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
@@ -53,6 +54,7 @@ class ProbeContext(Protocol):
 
     reactor: Reactor
     launcher: Launcher
+    start_call: StartCall | None
     ssl_files: SslFiles | None
 
     @property
@@ -68,6 +70,9 @@ class Task(Protocol):
     """An operation outside of the probe's connection. It calls `ProbeRun._on_result` once."""
 
     def cancel(self) -> None: ...
+
+
+StartCall = Callable[[Call, Callable[[Verdict], None]], Task]
 
 
 class ProbeRun:
@@ -392,6 +397,14 @@ def _run_script(run: ProbeRun, request: Run) -> Any:
     return PENDING
 
 
+def _call(run: ProbeRun, request: Call) -> Any:
+    if run.context.start_call is None:
+        raise LocalProbeError(Reason.LOCAL_ERROR, "there is no worker for Python checks")
+    run.deadline = NO_DEADLINE
+    run.task = run.context.start_call(request, run.on_result)
+    return PENDING
+
+
 def _warn(run: ProbeRun, request: Warn) -> None:
     log.warn_ratelimited(f"Check of {request.server}: {request.text}", server=str(request.server))
 
@@ -408,5 +421,6 @@ HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {
     RequestWithTcpOption: _request_with_option,
     Run: _run_script,
     Calculate: _calculate,
+    Call: _call,
     Warn: _warn,
 }

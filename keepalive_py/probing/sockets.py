@@ -73,11 +73,12 @@ def open_socket(family: int, kind: int, source: Source, protocol: int = 0) -> So
     except OSError as error:
         raise local_error(error.errno or 0, "socket") from None
     if source is not ANYWHERE:
-        _set_source(sock, source)
+        set_source(sock, source)
     return sock
 
 
-def _set_source(sock: SocketType, source: Source) -> None:
+def set_source(sock: SocketType, source: Source) -> None:
+    """Raises LocalProbeError, and closes the socket then."""
     step = "socket option"
     try:
         if source.interface is not None:

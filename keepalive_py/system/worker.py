@@ -76,15 +76,26 @@ def _get_member(kind: type[enum.Enum], name: str) -> enum.Enum:
     return kind[name]
 
 
-def encode(message: object) -> bytes:
-    content = pickle.dumps(message, protocol=5)
+def _dumps(message: object) -> bytes:
+    return pickle.dumps(message, protocol=5)
+
+
+def _loads(content: bytes) -> Any:
+    return _Unpickler(io.BytesIO(content)).load()
+
+
+def encode(message: object, dumps: Callable[[object], bytes] = _dumps) -> bytes:
+    content = dumps(message)
     return LENGTH.pack(len(content)) + content
 
 
 class Channel(asyncio.Protocol):
-    """One end of the connection between the main process and a worker."""
+    """One end of the connection between the main process and a worker. `dumps` and `loads` are the format of
+    what it sends and of what it receives."""
 
     def __init__(self, on_message: OnMessage, on_close: Callable[[], None]) -> None:
+        self.dumps: Callable[[object], bytes] = _dumps
+        self.loads: Callable[[bytes], Any] = _loads
         self.on_message = on_message
         self.on_close = on_close
         self._received = bytearray()
@@ -98,7 +109,7 @@ class Channel(asyncio.Protocol):
     def send(self, message: object) -> None:
         """Queue a message. It is dropped if the channel is closed."""
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(encode(message))
+            self._transport.write(encode(message, self.dumps))
 
     def close(self) -> None:
         """Close after all queued messages are sent."""
@@ -135,7 +146,7 @@ class Channel(asyncio.Protocol):
             content = bytes(self._received[LENGTH.size : end])
             del self._received[:end]
             with log.guard("a message between processes"):
-                self.on_message(_Unpickler(io.BytesIO(content)).load())
+                self.on_message(self.loads(content))
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
@@ -155,6 +166,7 @@ class WorkerProcess:
         self.is_stopping = False
         self.descriptors: tuple[int, ...] = ()  # that the process inherits
         self.words: Sequence[str] = ()  # a command line that the process shows as its own
+        self.loads: Callable[[bytes], Any] = _loads  # reads its messages
         self._channel: Channel | None = None
         self._process: Process | forked.Forked | None = None
         self._started_at = 0.0
@@ -184,6 +196,7 @@ class WorkerProcess:
         self._started_at = time.monotonic()
         self._closed.clear()
         channel = Channel(self._receive, self._on_close)
+        channel.loads = self.loads
         await channel.open(ours)
         self._channel = channel
         self.on_start()

@@ -10,6 +10,7 @@
 | `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
 | `servers`, `dialogues`, `application` | servers with switchable behaviour, and what they speak |
 | `backends`, `redirection` | which of them plays a real server, and how its checks get there |
+| `functions` | the functions of PYTHON_CHECK, without a worker |
 | `verdicts` | checks with results that the test sets |
 | `clock`, `threads` | the virtual time of an event loop |
 | `records`, `events` | what has happened, as a test asks for it and a failure shows it |
@@ -34,6 +35,7 @@ from keepalive_py.testing.daemon import Daemon, run_daemon
 from keepalive_py.testing.dialogues import Answer
 from keepalive_py.testing.events import RecordedEvent
 from keepalive_py.testing.former_names import add_former_names
+from keepalive_py.testing.functions import run_function
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.pair import Pair, run_pair
 from keepalive_py.testing.records import Mail, WebhookCall
@@ -57,6 +59,7 @@ __all__ = [
     "VirtualClock",
     "WebhookCall",
     "run_daemon",
+    "run_function",
     "run_pair",
     "self_signed",
 ]

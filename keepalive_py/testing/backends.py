@@ -24,7 +24,9 @@ __all__ = ["Backend", "BackendChoice", "Backends"]
 # decides.
 SERVER_KINDS: Final = {
     "HTTP_GET": "http", "SSL_GET": "http", "TOA_CHECK": "http", "SMTP_CHECK": "smtp", "REDIS_CHECK": "redis",
-    "AGENT_CHECK": "agent", "TCP_CHECK": "tcp", "DNS_CHECK": "dns", "UDP_CHECK": "udp", "PING_CHECK": "tcp",
+    "AGENT_CHECK": "agent", "PYTHON_CHECK": "http", "MYSQL_CHECK": "http", "PGSQL_CHECK": "http",
+    "LDAP_CHECK": "http", "GRPC_CHECK": "http", "EXPECT_CHECK": "tcp", "TCP_CHECK": "tcp", "DNS_CHECK": "dns",
+    "UDP_CHECK": "udp", "PING_CHECK": "tcp",
 }  # fmt: skip
 DATAGRAM_KINDS: Final = ("dns", "udp")
 SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit

@@ -409,10 +409,10 @@ async def run_daemon(
 
     `sockets` False: checks use no sockets and return what `Daemon.set_results` set. `clock` None: real
     time. `dataplane`: for example the one that an earlier daemon left. `backends` play the real servers of
-    checks with sockets. With `run_scripts`, a MISC_CHECK among those runs as the user of the test, without
-    script security; no other script runs. `reach` names what the daemon may touch beyond the test's own (see
-    Sandbox). Raises ConfigError for a configuration with errors, with `strict` False only if it cannot be
-    run.
+    checks with sockets. With `run_scripts`, MISC_CHECK and PYTHON_CHECK run as the user of the test,
+    without script security; no other script runs. `reach` names what the daemon may touch beyond the test's
+    own (see Sandbox). Raises ConfigError for a configuration with errors, with `strict` False only if it
+    cannot be run.
     """
     played = Backends(backends) if sockets or backends is not None else None
     async with AsyncExitStack() as stack:

@@ -42,6 +42,7 @@ from keepalive_py.system.worker import OnMessage
 from keepalive_py.testing.backends import Backends
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.confinement import Confinement, may_reach_url
+from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.programs import Programs, SimulatedLauncher, SimulatedRun
@@ -182,6 +183,9 @@ class SimulatedHost(Host):
         if self.environment.verdicts is None:
             return super().create_probes(engine, on_verdict)
         return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)
+
+    def create_python_checks(self, engine: Engine) -> SimulatedPythonChecks:
+        return SimulatedPythonChecks(engine, self.environment.sandbox)
 
     def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
         return self._record_script

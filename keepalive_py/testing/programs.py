@@ -25,8 +25,8 @@ __all__ = ["Programs", "SimulatedLauncher", "SimulatedRun", "require_name"]
 class Programs:
     """What the test has decided about them. All works until it says otherwise.
 
-    `statuses`: the exit status by the name of a vrrp_script; None: it hangs. `runs_checks`: MISC_CHECK is
-    real.
+    `statuses`: the exit status by the name of a vrrp_script; None: it hangs. `runs_checks`: MISC_CHECK and
+    PYTHON_CHECK are real.
     """
 
     def __init__(self, *, runs_checks: bool = True) -> None:
@@ -42,6 +42,10 @@ class Programs:
         """Let the script of a check run, if checks do. An equal script of another keyword still does not."""
         if self._runs_checks:
             self._allowed[id(script)] = script
+        return self._runs_checks
+
+    @property
+    def runs_checks(self) -> bool:
         return self._runs_checks
 
     def is_allowed(self, script: Script) -> bool:

@@ -12,12 +12,16 @@ from typing import Any, Final
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers import operations as op
+from keepalive_py.checkers.called.common import CalledCheck
+from keepalive_py.checkers.called.python import PythonCheck
+from keepalive_py.checkers.expect import ExpectCheck, Step
 from keepalive_py.checkers.operations import ANYWHERE, Checker, Operation, Probe
 from keepalive_py.checkers.toa import ToaCheck
 from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
-from keepalive_py.health.verdict import Verdict
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.testing.backends import Backend, Backends
 from keepalive_py.testing.programs import Programs
@@ -28,6 +32,8 @@ __all__ = ["Redirection"]
 
 Steps = Generator[Operation, Any, Any]
 RAW_OPERATIONS: Final = (op.SendSyn, op.Ping, op.RequestWithTcpOption)
+ECHO: Final = (Step("send", Secret("ping")), Step("expect", "ping"))
+MAX_REPLY_BYTES: Final = 4096
 TOA_CLIENTS: Final = {4: parse_address("198.18.0.1"), 6: parse_address("2001:db8::1")}
 
 
@@ -81,11 +87,24 @@ class Redirection:
             self._sandbox.is_dead or not self._programs.allow(operation.script)
         ):
             return op.Exit(status=0)
+        if isinstance(operation, op.Call):
+            return (yield from self._call(operation.check, backend))
         if backend is not None:
             return (yield from _perform_at(backend, self._backends.blackhole, operation, check))
         if isinstance(check, NetworkCheckConfig):
             self._allow(operation, check)
         return (yield operation)
+
+    def _call(self, check: CalledCheck, backend: Backend | None) -> Steps:
+        """Call a function of the user with the address of its backend. Of any other check the test scripts
+        only the outcome."""
+        is_real = isinstance(check, PythonCheck) and self._programs.runs_checks and not self._sandbox.is_dead
+        if backend is None:
+            return (yield op.Call(check)) if is_real else PASSED
+        target = _target_of(backend, self._backends.blackhole)
+        if is_real:
+            return (yield op.Call(replace(check, target=target)))
+        return (yield from _ask(backend, target, check.connect_timeout))
 
     def _allow(self, operation: Operation, check: NetworkCheckConfig) -> None:
         """Open the sandbox for a check of loopback, or of an address that the test has named."""
@@ -105,22 +124,36 @@ def _adapt(check: Any, backend: Backend) -> Any:
         check = replace(check, proxy_protocol=None)
     if isinstance(check, HttpCheckConfig) and not backend.has_content:
         return replace(check, urls=tuple(replace(url, digest=None, regex=None) for url in check.urls))
+    if isinstance(check, ExpectCheck) and backend.is_ours:
+        return replace(check, dialogue=ECHO if backend.server.kind == "tcp" else ())
     if isinstance(check, ToaCheck) and check.client is None:
         return replace(check, client=TOA_CLIENTS[check.target.address.version], layout="")
     return check
 
 
+def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
+    server = blackhole if blackhole and backend.server.behaviour == "blackhole" else backend.server
+    return Endpoint(parse_address(server.address), server.port)
+
+
+def _ask(backend: Backend, target: Endpoint, timeout: float) -> Steps:
+    """Take the behaviour of a backend for that of a server whose protocol the kit does not speak."""
+    yield op.Connect(target, timeout, data=b"GET / HTTP/1.0\r\n\r\n")
+    if not (yield op.Receive(MAX_REPLY_BYTES, timeout)):
+        return Failed(Reason.CLOSED, "the backend closed the connection")
+    return Failed(Reason.BAD_ANSWER, "set to fail") if backend.server.behaviour == "fail" else PASSED
+
+
 def _perform_at(
     backend: Backend, blackhole: Server | None, operation: Operation, check: CheckConfig
 ) -> Steps:
-    server = blackhole if blackhole and backend.server.behaviour == "blackhole" else backend.server
-    target = Endpoint(parse_address(server.address), server.port)
+    target = _target_of(backend, blackhole)
     if isinstance(operation, op.Connect | op.OpenDatagram):
         return (yield replace(operation, target=target, source=ANYWHERE))
     if isinstance(operation, op.SendSyn):
         return (yield op.Connect(target, operation.timeout))
     if isinstance(operation, op.Ping):
-        if server.behaviour == "blackhole":
+        if backend.server.behaviour == "blackhole":
             yield op.Connect(target, operation.timeout)
         return 0.0
     if isinstance(operation, op.StartTls) and backend.is_ours:

@@ -1,4 +1,4 @@
-"""HTTP/1.0 and 1.1 for checks: one GET request, and the end of its response. Pure.
+"""HTTP/1.0 and 1.1 for checks: one request, and the end of its response. Pure.
 
 The request is the one of keepalived, byte for byte, unless it has more fields.
 
@@ -25,6 +25,11 @@ SWITCHING_PROTOCOLS: Final = 101  # the only final status below 200
 USER_AGENT: Final = "KeepAliveClient"
 # http_protocol of keepalived.conf(5): the version sent, and whether "Connection: close" is.
 PROTOCOLS: Final = {"1.0": ("1.0", False), "1.0C": ("1.0", True), "1.1": ("1.1", True)}
+METHODS_WITH_BODY: Final = (
+    "POST",
+    "PUT",
+    "PATCH",
+)  # they have a length even if it is 0 (RFC 9110 section 8.6)
 
 STATUS: Final = re.compile(rb"[^ \r\n]* ([0-9]{3})(?=[ \r\n])")
 EMPTY_LINE: Final = re.compile(rb"\n\r?\n")
@@ -36,7 +41,9 @@ LENGTH_DIGITS: Final = 18
 CHUNKED, UNTIL_CLOSED = -1, -2  # instead of the length of a body
 
 
-def encode_get(path: str, host: str, protocol: str, *more: Sequence[str]) -> bytes:
+def encode_get(
+    path: str, host: str, protocol: str, *more: Sequence[str], method: str = "GET", body: bytes | None = None
+) -> bytes:
     """Encode the request. `protocol` is a key of PROTOCOLS, `host` the value of the Host field. Each of
     `more` has lines `Name: value`, which replace the earlier fields of their names."""
     version, close = PROTOCOLS[protocol]
@@ -44,7 +51,10 @@ def encode_get(path: str, host: str, protocol: str, *more: Sequence[str]) -> byt
     for lines in filter(None, more):
         names = set(map(_field_name, lines))
         fields = [*(field for field in fields if _field_name(field) not in names), *lines]
-    return "\r\n".join((f"GET {path} HTTP/{version}", *fields, "\r\n")).encode("utf-8", "surrogateescape")
+    if body is not None or method in METHODS_WITH_BODY:
+        fields.append(f"Content-Length: {len(body or b'')}")
+    head = "\r\n".join((f"{method} {path} HTTP/{version}", *fields, "\r\n"))
+    return head.encode("utf-8", "surrogateescape") + (body or b"")
 
 
 def _field_name(line: str) -> str:
@@ -80,11 +90,12 @@ def parse_headers(head: bytes) -> tuple[int | None, int]:
 
 class ResponseReader:
     """Reads a response in pieces. `status` is None until the headers are complete, and stays None if there
-    are none; `complete` says that the response has ended."""
+    are none; `complete` says that the response has ended. Without `has_body` it is that to HEAD."""
 
-    __slots__ = ("_framing", "_head", "_left", "complete", "empty", "length", "status")
+    __slots__ = ("_framing", "_has_body", "_head", "_left", "complete", "empty", "length", "status")
 
-    def __init__(self) -> None:
+    def __init__(self, has_body: bool = True) -> None:
+        self._has_body = has_body
         self.status: int | None = None
         self.complete = False
         self.empty = True
@@ -123,6 +134,8 @@ class ResponseReader:
             if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
                 break
             head = head[end:]
+        if not self._has_body:
+            self._left = 0
         self._head, self.status, self.length = b"", status, self._left
         if self._left == CHUNKED:
             self._left = 0

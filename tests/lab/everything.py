@@ -13,6 +13,7 @@ async def exercise(fixture: str, fixtures: dict, outside: Path, own: Path):
     """Start, fail, reload, drain and stop under a fixture. Returns the daemon, or the first of a pair."""
     (own / "misc_check").write_text(f"#!/bin/sh\necho ran >> {own}/checked\n")
     (own / "misc_check").chmod(0o755)
+    (own / "checks.py").write_text("async def passes(target):\n    return True\n")
     path = own / "keepalived.conf"
     path.write_text(TEXT.replace("OUT", str(outside)).replace("OWN", str(own)))
     if fixture == "mock_pair":

@@ -22,6 +22,7 @@ LAYERS = {
     "host": {"system", "sources", "kernel", "component"},
     "services": {
         "checkers", "probing", "bfd", "track_file", "notify", "sessions", "dataplane", "control", "node",
+        "python_checks",
     },
     "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "snmp", "dbus"},
     "daemon": {"daemon"},

@@ -14,7 +14,7 @@ __all__ = ["header_keyword"]
 
 NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)  # RFC 9110 section 5.1
 CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-NO_BODY: Final = "another field: the request has no body"
+NO_BODY: Final = "another field: the length is that of `http_body`"
 RESERVED: Final[Mapping[str, str]] = {
     "host": "another field: `virtualhost` sets Host",
     "content-length": NO_BODY,

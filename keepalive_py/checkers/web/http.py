@@ -41,6 +41,7 @@ from keepalive_py.config.schema.value_types import (
     Block,
     Choice,
     Digest,
+    EscapedText,
     Flag,
     Integer,
     LogOnly,
@@ -63,6 +64,7 @@ from keepalive_py.wire.http import HEADER_LIMIT, ResponseReader, encode_get
 
 CHUNK_SIZE: Final = 65536
 OFFSET: Final = Integer(0)
+METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 
 
 FAILURES: Final[Mapping[Reason, str]] = {
@@ -109,6 +111,23 @@ class Url:
         doc="Host header of the request.",
     )
     headers: tuple[Secret, ...] = header_keyword("A header of this request; it replaces that of the check.")
+    method: str = keyword(
+        "http_method",
+        Choice({name: name for name in METHODS}, fold=True),
+        default="GET",
+        since="ours",
+        on_missing=OnMissingValue.ERROR,
+        doc="Method of the request.",
+    )
+    body: Secret | None = keyword(
+        "http_body",
+        EscapedText(),
+        default=None,
+        since="ours",
+        secret=True,
+        on_missing=OnMissingValue.ERROR,
+        doc="Body of the request. No output shows it.",
+    )
     regex: str | None = keyword(
         "regex",
         RegexLine(),
@@ -152,6 +171,8 @@ class Url:
     def on_finish(cls, draft: Draft) -> None:
         if not draft.values.get("path"):
             draft.refuse("url-without-path", "the url has no path", "the url is ignored")
+        if draft.values.get("method") == "HEAD" and draft.written.keys() & {"digest", "regex"}:
+            draft.report("conflict", "the response to HEAD has no body for digest or regex", field="method")
         _check_pattern(draft)
 
     def identity(self) -> tuple[object, ...]:
@@ -287,7 +308,8 @@ class Request:
         self.url = url
         self.hello = hello
         headers = ([header.text for header in block.headers] for block in (config, url))
-        data = encode_get(url.path, host, config.http_protocol, *headers)
+        body = None if url.body is None else url.body.encode()
+        data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
         self.connect = connection(config, b"" if hello or config.proxy_protocol else data)
         self.send = Send(data, config.connect_timeout)
         self.first_read = Receive(CHUNK_SIZE, config.connect_timeout)
@@ -340,7 +362,7 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
             if request.hello is not None:
                 yield request.hello
             yield request.send
-        reader = ResponseReader()
+        reader = ResponseReader(url.method != "HEAD")
         body = None if url.digest is None and url.regex is None else Body(url)
         piece = reader.feed((yield request.first_read))
         while True:

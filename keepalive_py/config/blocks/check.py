@@ -84,6 +84,7 @@ class CheckConfig:
     PORTLESS: ClassVar[bool] = False  # a network check that needs no port
     TESTS_UDP: ClassVar[bool] = False  # suits a UDP service; for `config lint`
     NAMES_A_BLOCK: ClassVar[bool] = False  # means something else if a block above it changes
+    IN_WORKER: ClassVar[bool] = False  # a Python function, which `python_checks` calls
     MESSAGES: ClassVar[Any] = None
     BEHAVIOUR: ClassVar[Any] = None
 

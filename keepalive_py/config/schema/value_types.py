@@ -24,6 +24,7 @@ __all__ = [
     "Block",
     "Choice",
     "Digest",
+    "EscapedText",
     "Flag",
     "HexBytes",
     "HexPattern",
@@ -591,6 +592,21 @@ class RegexLine(Kind):
 
     def write(self, value: str) -> str:
         return '"' + "".join(_ESCAPED.get(character, character) for character in value) + '"'
+
+
+@dataclass(frozen=True, slots=True)
+class EscapedText(RegexLine):
+    """Text in the quoting of a pattern, which has escapes for every byte."""
+
+    name: str = "text with escapes"
+
+    def parse(self, line: LogicalLine) -> str:
+        words = regex_words(line.raw)
+        if len(words) < 2 or not words[1]:
+            raise MissingValue(line.keyword, "a text")
+        if len(words) > 2:
+            raise BadValue("the text is several words", expected="a text in quotes", word=2)
+        return words[1]
 
 
 _ESCAPED: Final = {

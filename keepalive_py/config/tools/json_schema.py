@@ -174,8 +174,8 @@ def _put(values: Json, keyword: Keyword, value: Any) -> None:
     """Add a value of a keyword."""
     if value is None:
         return
-    if _is_many(keyword) and not isinstance(value, list):
-        values.setdefault(keyword.name, []).append(value)
+    if _is_many(keyword):
+        values.setdefault(keyword.name, []).extend(value if isinstance(value, list) else [value])
     else:
         values[keyword.name] = value
 

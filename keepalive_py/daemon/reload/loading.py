@@ -10,6 +10,7 @@ import pwd
 import socket
 import time
 from collections.abc import Callable, Iterable
+from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
 from keepalive_py import dataclasses
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from keepalive_py.config.tools.provenance import SettingSources
 
 EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
+PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
 
 
@@ -185,6 +187,8 @@ def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
         loaded = read_bfd_passwords(loaded)
     if loaded.config is not None and any(each.hmac for each in loaded.config.vrrp_instances.values()):
         loaded = read_hmac_keys(loaded)
+    if loaded.config is not None and loaded.config.has_python_checks():
+        loaded = import_module(PYTHON_VETTING).vet(loaded)
     return check_interfaces(check_scripts(loaded))
 
 

@@ -31,6 +31,10 @@ WITHOUT_CASE = {
     "toa/module": "modules and the program of a real server belong to the whole kernel, not to a namespace",
     "virtual_server/persistence_engine": "neither the nftables dataplane nor the test kernel has one",
     "global_defs/expected_sessions": "the size of connection tracking belongs to the whole kernel",
+    **{
+        f"virtual_server/real_server/{kind}_CHECK": "each reload starts their workers anew; see tests/checks"
+        for kind in ("PYTHON", "MYSQL", "PGSQL", "LDAP", "GRPC")
+    },
 }
 
 # Values for keywords that need a restart. `alias` is a second name of the node's namespace.
@@ -252,6 +256,7 @@ CHECKS = {
     "REDIS_CHECK": (servers.HTTP, ""),
     "FILE_CHECK": (servers.HTTP, "track_file N#a; weight 1"),
     "BFD_CHECK": (servers.HTTP, "name N#a"),
+    "EXPECT_CHECK": (servers.HTTP, "send PING; expect PONG"),
 }
 BFD = "min_rx 100; min_tx 100; idle_tx 1000"
 SOURCES = {
@@ -267,6 +272,8 @@ REQUEST = {
 URL = {
     **REQUEST,
     "path": V("/", "/one", "/two"),
+    "http_method": V("POST", "GET"),
+    "http_body": V("one", "two", inner="http_method POST"),
     "digest": V("0" * 32, hashlib.md5(servers.BODY).hexdigest()),
     "status_code": V(404, 200),
     "regex": V("delta", "beta"),
@@ -346,6 +353,20 @@ def add_check(kind: str) -> None:
         "username": V("one", "two", inner="password secret"),
         "password": V("one", "two"),
     }  # fmt: skip
+    if kind == "EXPECT_CHECK":
+        secure = f"connect_port {servers.HTTPS}"
+        table |= {
+            "send": V("one", "two", **of(lines="")),
+            "expect": V("other", "NG"),
+            "expect_regex": V("other", "N."),
+            "tls": V(inner=secure),
+            "starttls": whole("starttls", **of(lines=secure)),
+            "sni_name": V("one", "two", inner=f"{secure}; tls"),
+            "tls_verify": V(inner=f"{secure}; sni_name server"),
+            "tls_ca": V("/run/lab/tls/1.pem", "/run/lab/tls/2.pem", inner=f"{secure}; {TRUSTING}"),
+        }
+        for name in ("expect", "expect_regex"):  # a wrong one waits for its timeout
+            table[name] |= quick
     block, scene, plain = (
         f"virtual_server/real_server/{kind}",
         f"checks {list(CHECKS).index(kind) % 4 + 1}",

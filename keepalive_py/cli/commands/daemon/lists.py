@@ -171,7 +171,7 @@ COMMANDS = (
     ),
     Command(
         "checks",
-        "list health checks and their last results; `checks run SERVER` runs them now",
+        "list health checks and their last results; `checks run` runs them now, `checks try` from a file",
         server_arguments,
         asking(listing("checks", CHECK_HEADS, check_cells)),
     ),

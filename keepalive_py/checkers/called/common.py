@@ -1,0 +1,157 @@
+"""What the checks in a worker share: the user, the options for the function, and the login."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import ClassVar
+
+from keepalive_py.checkers.operations import Call, Checker, Probe, StartTls
+from keepalive_py.checkers.tls_keywords import TlsCheckConfig
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword, keywords_of
+from keepalive_py.config.schema.value_types import Account, Seconds, Text
+from keepalive_py.config.secret import Secret
+from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
+
+__all__ = ["CalledCheck", "DatabaseCheck", "Function", "LoginCheck", "Option", "RunsAs", "create_checker"]
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    name: str
+    value: str | Secret
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.value}"
+
+
+@dataclass(frozen=True, slots=True)
+class RunsAs:
+    """The account of a worker. `is_strict`: it imports only files that root alone can change."""
+
+    uid: int
+    gid: int
+    groups: tuple[int, ...] = ()
+    is_strict: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.uid}:{self.gid}"
+
+
+@dataclass(frozen=True, slots=True)
+class Function:
+    """`name` is FILE:FUNCTION or MODULE:FUNCTION. A function that `is_ours` also gets a context for `tls`."""
+
+    name: str
+    is_ours: bool = False
+    tls: StartTls | None = None
+
+    @property
+    def file(self) -> str | None:
+        return self.name.rpartition(":")[0] if self.name.startswith("/") else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CalledCheck(TlsCheckConfig):
+    """`python_checks.vetting` sets what only the host knows: the account, the contents of the option files,
+    and the `obstacle` that keeps the check from running."""
+
+    IN_WORKER: ClassVar[bool] = True
+    EXTRA: ClassVar[str] = ""  # of the distribution, with the client library
+
+    user: tuple[str, str | None] | None = keyword(
+        "user", Account(), default=None, on_missing=OnMissingValue.ERROR,
+        default_text="that of scripts", doc="User and group of the worker process.",
+    )  # fmt: skip
+    runs_as: RunsAs | None = None
+    from_files: tuple[Option, ...] = ()
+    obstacle: str = ""
+
+    def function(self) -> Function:
+        raise NotImplementedError
+
+    def written_options(self) -> Iterator[Option]:
+        raise NotImplementedError
+
+    def option_files(self) -> tuple[Option, ...]:
+        """Return the options whose value is the path of a file."""
+        raise NotImplementedError
+
+    def all_options(self) -> tuple[Option, ...]:
+        return (*self.written_options(), *self.from_files)
+
+    def identity(self) -> tuple[object, ...]:
+        """Leave out secrets: the saved state has a digest of the identity."""
+        options = (option for option in self.written_options() if not isinstance(option.value, Secret))
+        return (*NetworkCheckConfig.identity(self), self.function().name, *options)
+
+    def sharing_key(self) -> tuple[object, ...]:
+        connection = NetworkCheckConfig.identity(self)
+        return (connection, self.function(), self.all_options(), self.user, self.runs_as, self.obstacle)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoginCheck(CalledCheck):
+    """A check whose function is in `python_checks.clients`. Its keywords are the options of that function."""
+
+    username: str = keyword("username", Text(), default="", doc="Name for the login.")
+    password: Secret | None = keyword(
+        "password", Text(), default=None, secret=True, doc="Password for the login."
+    )
+    password_file: str | None = keyword(
+        "password_file", Text(), default=None, doc="File with the password, which only root may access."
+    )
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        TlsCheckConfig.on_finish(draft)
+        if draft.values["password"] is not None and draft.values["password_file"] is not None:
+            draft.report("conflict", "the check has password and password_file", "the file is used")
+
+    def function(self) -> Function:
+        tls = replace(self.handshake(), timeout=0.0) if self.requires_tls else None
+        return Function(f"keepalive_py.python_checks.clients.{self.EXTRA}:check", is_ours=True, tls=tls)
+
+    def written_options(self) -> Iterator[Option]:
+        others = {*(each.name for each in keywords_of(CalledCheck)), "password_file"}
+        for each in keywords_of(type(self)):
+            if each.name not in others and (value := getattr(self, each.into)) != each.default:
+                yield Option(each.name, value if each.secret else str(value))
+
+    def option_files(self) -> tuple[Option, ...]:
+        return () if self.password_file is None else (Option("password", self.password_file),)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseCheck(LoginCheck):
+    database: str = keyword("database", Text(), default="", doc="Database to connect to.")
+    query: str = keyword("query", Text(), default="", default_text="SELECT 1", doc="Statement to run.")
+    expect: str | None = keyword(
+        "expect", Text(), default=None, doc="Expected first value in the first row of the query."
+    )
+    max_lag: float | None = keyword(
+        "max_lag", Seconds(), default=None, unit="s", doc="Largest replication lag for `role replica`."
+    )
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        LoginCheck.on_finish(draft)
+        values = draft.values
+        if not values["username"]:
+            draft.refuse("check-without-username", f"{cls.KIND} has no username", "the check is ignored")
+        if values["max_lag"] is not None and values["role"] != "replica":
+            draft.report("conflict", "max_lag needs `role replica`", "it is ignored", field="max_lag")
+        if values["expect"] is not None and not values["query"]:
+            draft.report("conflict", "expect needs a query", "it is compared with 1", field="expect")
+
+
+def called_check(config: CalledCheck) -> Probe:
+    if config.obstacle:
+        return Unknown(Reason.LOCAL_ERROR, config.obstacle)
+    verdict: Verdict = yield Call(config)
+    return verdict
+
+
+def create_checker(config: type[CalledCheck]) -> Checker:
+    return Checker(config.KIND, config, called_check, sharing_key=CalledCheck.sharing_key)

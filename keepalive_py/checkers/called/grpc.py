@@ -1,0 +1,28 @@
+"""GRPC_CHECK: grpc.health.v1.Health/Check answers SERVING."""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final
+
+from keepalive_py.checkers.called.common import LoginCheck, create_checker
+from keepalive_py.config.schema.declarations import keyword
+from keepalive_py.config.schema.value_types import Text
+from keepalive_py.dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GrpcCheck(LoginCheck):
+    KIND: ClassVar[str] = "GRPC_CHECK"
+    SUMMARY: ClassVar[str] = "Ask the health service of a gRPC server."
+    EXTRA: ClassVar[str] = "grpc"
+
+    service: str = keyword(
+        "service",
+        Text(),
+        default="",
+        default_text="the whole server",
+        doc="Name of the service to ask about.",
+    )
+
+
+CHECKER: Final = create_checker(GrpcCheck)

@@ -1,0 +1,25 @@
+"""PGSQL_CHECK: a login and a query succeed, and the server has its role."""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final
+
+from keepalive_py.checkers.called.common import DatabaseCheck, create_checker
+from keepalive_py.config.schema.declarations import keyword
+from keepalive_py.config.schema.value_types import Choice
+from keepalive_py.dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PgsqlCheck(DatabaseCheck):
+    KIND: ClassVar[str] = "PGSQL_CHECK"
+    SUMMARY: ClassVar[str] = "Log in to PostgreSQL, and run a query."
+    EXTRA: ClassVar[str] = "pgsql"
+
+    role: str | None = keyword(
+        "role", Choice({name: name for name in ("primary", "replica")}), default=None,
+        doc="The server must be writable, or in recovery.",
+    )  # fmt: skip
+
+
+CHECKER: Final = create_checker(PgsqlCheck)

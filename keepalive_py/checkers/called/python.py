@@ -1,0 +1,104 @@
+"""PYTHON_CHECK: a coroutine function of the user decides."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, ClassVar, Final
+
+from keepalive_py.checkers.called.common import CalledCheck, Function, Option, create_checker
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.schema.declarations import (
+    BadValue,
+    Draft,
+    Kind,
+    MissingValue,
+    OnMissingValue,
+    keyword,
+)
+from keepalive_py.config.schema.value_types import Text, words_of
+from keepalive_py.config.secret import Secret
+from keepalive_py.dataclasses import dataclass
+
+FUNCTION: Final = re.compile(r"(/[^\0]+\.py|[^\W\d]\w*(\.[^\W\d]\w*)*(?<!\.py)):[^\W\d]\w*")
+LOOKS_SECRET: Final = re.compile(r"(?i)passw|secret|token")
+
+
+@dataclass(frozen=True, slots=True)
+class OptionLine(Kind):
+    name: str = "name value"
+    is_secret: bool = False
+
+    def parse(self, line: LogicalLine) -> Option:
+        if len(line.texts) < 3:
+            raise MissingValue(line.keyword, "a name and a value")
+        if len(line.texts) > 3:
+            raise BadValue("the value is several words", expected="a name, and a value in quotes", word=3)
+        _, name, value = line.texts
+        return Option(name, Secret(value) if self.is_secret else value)
+
+    def write(self, value: Option) -> str:
+        return words_of(value.name, str(value.value))
+
+
+def _function_name(text: str, draft: Draft) -> str:
+    if not FUNCTION.fullmatch(text):
+        expected = "/absolute/path.py:function or package.module:function"
+        raise BadValue(f"`{text}` names no function", expected=expected, code="bad-function")
+    return text
+
+
+def _options_keyword(name: str, kind: OptionLine, doc: str) -> Any:
+    return keyword(
+        name, kind, default=(), repeated=True, secret=kind.is_secret, on_missing=OnMissingValue.ERROR, doc=doc
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PythonCheck(CalledCheck):
+    KIND: ClassVar[str] = "PYTHON_CHECK"
+    SUMMARY: ClassVar[str] = "Call a Python function."
+    TESTS_UDP: ClassVar[bool] = True
+    PORTLESS: ClassVar[bool] = True
+    WITHOUT: ClassVar = ("tls", "tls_verify", "tls_ca", "sni_name")
+
+    call: str = keyword(
+        "call", Text(), default="", check=_function_name, on_missing=OnMissingValue.ERROR,
+        doc="The coroutine function: `/path/file.py:function` or `package.module:function`.",
+    )  # fmt: skip
+    options: tuple[Option, ...] = _options_keyword("option", OptionLine(), "An option for the function.")
+    secret_options: tuple[Option, ...] = _options_keyword(
+        "secret_option", OptionLine(is_secret=True), "An option that no output shows."
+    )
+    files: tuple[Option, ...] = _options_keyword(
+        "option_file", OptionLine("name path"), "A secret option from a file, which only root may access."
+    )
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        values = draft.values
+        if not values["call"]:
+            draft.refuse("check-without-function", "PYTHON_CHECK has no valid call", "the check is ignored")
+        names = [option.name for field in ("options", "secret_options", "files") for option in values[field]]
+        for name in sorted({name for name in names if names.count(name) > 1}):
+            draft.report("conflict", f"the option `{name}` is set twice", "remove one of the lines")
+        for option in values["options"]:
+            if LOOKS_SECRET.search(option.name):
+                remedy = "use secret_option or option_file to hide it"
+                draft.warn("visible-secret", f"dumps and the API show the option `{option.name}`", remedy)
+
+    def label(self) -> str:
+        return self.call
+
+    def function(self) -> Function:
+        return Function(self.call)
+
+    def written_options(self) -> Iterator[Option]:
+        yield from self.options
+        yield from self.secret_options
+
+    def option_files(self) -> tuple[Option, ...]:
+        return self.files
+
+
+CHECKER: Final = create_checker(PythonCheck)

@@ -1,0 +1,169 @@
+"""EXPECT_CHECK: a dialogue over TCP, in the order of its lines `send`, `expect` and `starttls`.
+
+An expectation searches all that has arrived since the last `send`. It fails when the server closes the
+connection, after `connect_timeout`, or after MAX_REPLY_BYTES.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from functools import partial
+from typing import Any, ClassVar, Final
+
+from keepalive_py.checkers.operations import (
+    REMAINING,
+    Calculate,
+    Checker,
+    Operation,
+    Probe,
+    ProbeFailed,
+    Receive,
+    Send,
+    connection,
+)
+from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
+from keepalive_py.checkers.tls_keywords import TlsCheckConfig
+from keepalive_py.checkers.web.body import INLINE_SEARCH_TIMEOUT, SEARCH_TIMEOUT
+from keepalive_py.checkers.web.regex import TooSlow, UnusablePattern, compile_pattern
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.schema.declarations import BadValue, Draft, OnMissingValue, extra_keyword
+from keepalive_py.config.schema.value_types import EscapedText, Flag, RegexLine
+from keepalive_py.config.secret import Secret, hide
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.verdict import PASSED, Reason
+
+MAX_REPLY_BYTES: Final = 32768
+MAX_SHOWN: Final = 200  # characters of a wrong reply
+MIN_HIDDEN_WORD: Final = 4  # characters; shorter ones are tags and commands
+REGEX_OPTIONS: Final = frozenset({"multiline"})
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A line of the dialogue."""
+
+    keyword: str
+    value: Any
+
+    def __str__(self) -> str:
+        return self.keyword if self.keyword == "starttls" else f"{self.keyword} {self.value!r}"
+
+
+def _step(name: str, value: Any, draft: Draft) -> Step:
+    if name == "expect_regex":
+        try:
+            compile_pattern(value, REGEX_OPTIONS)
+        except UnusablePattern as error:
+            raise BadValue(f"the pattern cannot be used: {error}", code="regex-unusable") from None
+    return Step(name, value)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExpectCheck(TlsCheckConfig):
+    KIND: ClassVar[str] = "EXPECT_CHECK"
+    SUMMARY: ClassVar[str] = "Send texts over TCP or TLS, and expect replies."
+    EXTRA_KEYWORDS: ClassVar = tuple(
+        extra_keyword(
+            name, kind, into="steps", repeated=True, secret=name == "send",
+            check=partial(_step, name), on_missing=OnMissingValue.ERROR, doc=doc,
+        )
+        for name, kind, doc in (
+            ("send", EscapedText(), "Send this text. No output shows it."),
+            ("expect", EscapedText(), "Wait until the reply contains this text."),
+            ("expect_regex", RegexLine(), "Wait until this pattern matches the reply; `^` begins a line."),
+            ("starttls", Flag(), "Continue with TLS from here."),
+        )
+    )  # fmt: skip
+
+    proxy_protocol: int | None = proxy_keyword()
+    dialogue: tuple[Step, ...] = ()
+
+    @classmethod
+    def on_finish(cls, draft: Draft) -> None:
+        TlsCheckConfig.on_finish(draft)
+        steps = draft.values["dialogue"] = draft.values.get("steps", ())
+        names = [step.keyword for step in steps]
+        if names.count("starttls") + draft.values["tls"] > 1:
+            remedy = "write either tls or one starttls; the check is ignored"
+            draft.refuse("conflict", "TLS would start twice", remedy)
+        elif not any(name.startswith("expect") for name in names):
+            draft.warn("no-expect", "EXPECT_CHECK has no expect, so any reply passes")
+
+    def extra_values(self) -> Iterator[tuple[str, Any]]:
+        return ((step.keyword, (step.value,)) for step in self.dialogue)
+
+    def identity(self) -> tuple[object, ...]:
+        """Leave out what is sent: the saved state has a digest of the identity."""
+        return (
+            *NetworkCheckConfig.identity(self),
+            *(step for step in self.dialogue if step.keyword != "send"),
+        )
+
+    def sharing_key(self) -> tuple[object, ...]:
+        return (self.identity(), self.dialogue, self.requires_tls, self.handshake(), self.proxy_protocol)
+
+
+def expect_check(config: ExpectCheck) -> Probe:
+    yield connection(config)
+    if config.proxy_protocol:
+        yield from send_proxy_header(config.proxy_protocol, config.target)
+    if config.requires_tls and all(step.keyword != "starttls" for step in config.dialogue):
+        yield config.handshake()
+    reply = b""
+    for step in config.dialogue:
+        if step.keyword.startswith("expect"):
+            reply = yield from _wait_for(step, reply, config)
+            continue
+        reply = b""
+        yield (
+            Send(step.value.encode(), config.connect_timeout)
+            if step.keyword == "send"
+            else config.handshake()
+        )
+    return PASSED
+
+
+def _wait_for(step: Step, reply: bytes, config: ExpectCheck) -> Generator[Operation, Any, bytes]:
+    """Receive more of `reply` until it meets the expectation, and return it. Raises ProbeFailed."""
+    timeout = config.connect_timeout
+    while not (reply and (yield from _is_met(step, reply))):
+        try:
+            data = (yield Receive(MAX_REPLY_BYTES, timeout)) if len(reply) < MAX_REPLY_BYTES else b""
+        except ProbeFailed as failure:
+            if not reply:
+                raise ProbeFailed(failure.reason, f"expected {step.value!r}: {failure}") from None
+            data = b""
+        if not data:
+            reason = Reason.BAD_ANSWER if reply else Reason.CLOSED
+            raise ProbeFailed(reason, f"expected {step.value!r}, got {_shown(reply, config)}")
+        reply, timeout = reply + data, REMAINING
+    return reply
+
+
+def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
+    if step.keyword == "expect":
+        return step.value.encode("utf-8", "surrogateescape") in reply
+    search = partial(compile_pattern(step.value, REGEX_OPTIONS).search, reply, 0, None)
+    try:
+        return bool(search(INLINE_SEARCH_TIMEOUT))
+    except TooSlow:
+        try:
+            return bool((yield Calculate(partial(search, SEARCH_TIMEOUT))))
+        except TooSlow:
+            raise ProbeFailed(Reason.REGEX_TIMEOUT, f"the search for {step.value!r} took too long") from None
+
+
+def _shown(reply: bytes, config: ExpectCheck) -> str:
+    """Return the beginning of a reply, without what the server may repeat of a password."""
+    sent = [step.value.text for step in config.dialogue if isinstance(step.value, Secret)]
+    words = [word.strip("\"'") for text in sent for word in text.split()]
+    secrets = [*map(str.strip, sent), *(word for word in words if len(word) >= MIN_HIDDEN_WORD)]
+    return repr(hide(reply.decode("utf-8", "surrogateescape"), secrets)[:MAX_SHOWN]) if reply else "nothing"
+
+
+def at_most(config: ExpectCheck) -> float:
+    """Return the maximum duration of a run: the timeout for the connection, for TLS, and for each step."""
+    return (len(config.dialogue) + 2) * config.connect_timeout
+
+
+CHECKER: Final = Checker("EXPECT_CHECK", ExpectCheck, expect_check, ExpectCheck.sharing_key, at_most=at_most)

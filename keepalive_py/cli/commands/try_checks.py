@@ -1,0 +1,159 @@
+"""`keepalive-ctl checks try`: run the checks of a real server once, from a file and without a daemon."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from typing import Any
+
+import structlog
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers.called.common import CalledCheck, RunsAs
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
+from keepalive_py.cli.commands.config.check import file_arguments, options_of
+from keepalive_py.cli.commands.daemon.lists import service_option
+from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.cli.terminal import format_milliseconds
+from keepalive_py.config.model import CheckConfig, Config, RealServer
+from keepalive_py.daemon.reload.loading import load
+from keepalive_py.daemon.status.selection import is_server, is_service
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
+from keepalive_py.notify.launcher import ScriptCredentials
+from keepalive_py.probing import Engine
+from keepalive_py.python_checks.workers import Workers
+
+EXIT_FAILED, EXIT_UNKNOWN = 1, 2
+NEEDS_DAEMON = Unknown(Reason.LOCAL_ERROR, "only the daemon follows files and BFD sessions")
+
+Row = dict[str, Any]
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("server", metavar="SERVER", help="real server: ADDRESS or ADDRESS:PORT")
+    file_arguments(parser)
+    service_option(parser)
+    json_argument(parser)
+    examples(parser, "keepalive-ctl checks try 10.0.0.11", "keepalive-ctl checks try 10.0.0.11:5432 new.conf")
+
+
+def run(args: argparse.Namespace) -> int:
+    """Return 1 if a check fails, else 2 if one cannot run or the file has errors."""
+    ready = load(options_of(args, args.file))
+    print_diagnostics(ready.errors if ready.config else ready.diagnostics, sys.stderr)
+    for remark in ready.disabled:
+        print(remark, file=sys.stderr)
+    if ready.config is None:
+        return EXIT_UNKNOWN
+    config = select(ready.config, args.server, args.service)
+    if not any(rs.checks for vs in config.virtual_servers for rs in vs.real_servers):
+        print(f"keepalive-ctl: {args.file} has no check of a real server {args.server}", file=sys.stderr)
+        return EXIT_UNKNOWN
+    structlog.configure(
+        processors=[lambda logger, level, fields: str(fields["event"])],
+        logger_factory=lambda *_: structlog.PrintLogger(sys.stderr),
+    )
+    rows = asyncio.run(try_checks(config, ScriptCredentials(ready.policy) if os.geteuid() == 0 else None))
+    if args.json:
+        print_json(rows)
+    else:
+        print_rows(rows)
+    results = {row["result"] for row in rows}
+    if "failed" in results:
+        return EXIT_FAILED
+    return EXIT_UNKNOWN if "unknown" in results or ready.errors or ready.disabled else 0
+
+
+def select(config: Config, server: str, service: str | None) -> Config:
+    """Return the configuration with these real servers only."""
+    services = (
+        replace(
+            vs,
+            real_servers=tuple(as_caller(rs) for rs in vs.real_servers if is_server(vs, rs.endpoint, server)),
+        )
+        for vs in config.virtual_servers
+        if not service or is_service(vs, service)
+    )
+    return replace(config, virtual_servers=tuple(services))
+
+
+def as_caller(rs: RealServer) -> RealServer:
+    """Only root can change the user, so any other caller runs the functions itself."""
+    if os.geteuid() == 0:
+        return rs
+    caller = RunsAs(os.geteuid(), os.getegid())
+    checks = (
+        replace(check, runs_as=caller) if isinstance(check, CalledCheck) and check.runs_as else check
+        for check in rs.checks
+    )
+    return replace(rs, checks=tuple(checks))
+
+
+async def try_checks(config: Config, credentials: ScriptCredentials | None) -> list[Row]:
+    engine = Engine(registry=REGISTRY, on_error=lambda *_: None, resolve=credentials or (lambda script: None))
+    engine.ssl_files = config.ssl
+    engine.attach(asyncio.get_running_loop())
+    workers = Workers(engine, shows_output=True)
+    try:
+        await workers.prepare(config)
+        await workers.wait_imported()
+        return [
+            {"service": vs_name(vs), "server": rs_name(vs, rs.endpoint), **await try_check(engine, check)}
+            for vs in config.virtual_servers
+            for rs in vs.real_servers
+            for check in rs.checks
+        ]
+    finally:
+        await workers.close()
+        await engine.close()
+
+
+async def try_check(engine: Engine, check: CheckConfig) -> Row:
+    verdict, seconds = (
+        (NEEDS_DAEMON, 0.0) if REGISTRY[check.KIND].probe is None else await run_once(engine, check)
+    )
+    return {
+        "kind": check.KIND,
+        "label": check.label(),
+        "result": type(verdict).__name__.lower(),
+        "reason": None if isinstance(verdict, Passed) else verdict.reason.value,
+        "detail": verdict.detail,
+        "weight": verdict.weight if isinstance(verdict, Passed) else None,
+        "duration_seconds": round(seconds, 6),
+    }
+
+
+async def run_once(engine: Engine, check: CheckConfig) -> tuple[Verdict, float]:
+    """Return the verdict after all parts of a check, such as its urls, and their seconds."""
+    results: asyncio.Queue[tuple[Verdict, float]] = asyncio.Queue()
+
+    def report(verdict: Verdict, started: float, ended: float) -> float:
+        results.put_nowait((verdict, ended - started))
+        if not (isinstance(verdict, Passed) and verdict.partial):
+            engine.remove(subscription)
+        return 0.0
+
+    subscription, total = engine.add(check, report, first_in=0.0), 0.0
+    while True:
+        verdict, seconds = await results.get()
+        total += seconds
+        if not (isinstance(verdict, Passed) and verdict.partial):
+            return verdict, total
+
+
+def print_rows(rows: list[Row]) -> None:
+    heading = ""
+    for row in rows:
+        if heading != (heading := f"{row['server']} of {row['service']}"):
+            print(heading)
+        weight = "" if row["weight"] is None else f"weight {row['weight']}"
+        why = ": ".join(filter(None, (row["reason"], row["detail"])))
+        parts = (f"{row['result']} in {format_milliseconds(row['duration_seconds'])}", why, weight)
+        print(f"  {row['kind']} {row['label']}".rstrip() + f": {', '.join(filter(None, parts))}")
+
+
+COMMAND = Command("checks try", "run the checks of a real server once, without a daemon", arguments, run)

@@ -1,0 +1,45 @@
+"""Checks that are Python functions. A user's function needs `Target` and `Result`; the rest is not stable.
+
+    async def is_primary(target: Target) -> bool | Result: ...
+
+| where | files | job |
+|---|---|---|
+| daemon | `vetting` | accounts, script security, option files and libraries, when a configuration is read |
+| daemon | `component`, `workers`, `supervisor` | which workers there are; one of them and its runs |
+| both | `messages`, `libraries` | what they tell each other; where imports look |
+| worker | `worker`, `importing`, `calling`, `loop` | the process; imports; one run; which check did what |
+| worker | `clients/` | the functions of MYSQL_CHECK, PGSQL_CHECK, LDAP_CHECK and GRPC_CHECK |
+
+A daemon without such checks imports only `component`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from keepalive_py.dataclasses import dataclass, field
+
+__all__ = ["Result", "Target"]
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The argument of a check: the IP address and port of its server, and the options of its block."""
+
+    address: str
+    port: int
+    options: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    @property
+    def endpoint(self) -> str:
+        """`ADDRESS:PORT` as in a URL, with brackets for IPv6."""
+        return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """More than True or False. `weight` replaces the configured weight of a server that has passed."""
+
+    passed: bool
+    reason: str = ""
+    weight: int | None = None

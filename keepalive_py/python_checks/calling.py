@@ -1,0 +1,99 @@
+"""One run of a function: its argument, its time limit, and the verdict for what it returns or raises."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import ssl
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from keepalive_py.checkers.called.common import Option
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
+from keepalive_py.config.secret import Secret, hide
+from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.probing.errno_map import LOCAL_ERRORS, PEER_ERRORS, LocalProbeError
+from keepalive_py.python_checks import Result, Target
+from keepalive_py.python_checks.importing import CheckFunction
+from keepalive_py.python_checks.messages import Run
+
+__all__ = ["call", "describe", "secrets_of", "timed_out"]
+
+NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)
+
+_tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
+
+
+async def call(function: CheckFunction, run: Run) -> Verdict:
+    """Return at the timeout at the latest, even if the function ignores its cancellation."""
+    task = asyncio.create_task(_evaluate(function, run))
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    try:
+        await asyncio.wait((task,), timeout=run.timeout)
+        return task.result() if task.done() else timed_out(run)
+    finally:
+        task.cancel()
+
+
+def timed_out(run: Run) -> Failed:
+    return Failed(Reason.TIMEOUT, f"no result within {run.timeout:g} s")
+
+
+def secrets_of(options: Iterable[Option]) -> list[str]:
+    return [option.value.text for option in options if isinstance(option.value, Secret)]
+
+
+async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
+    options = {each.name: getattr(each.value, "text", str(each.value)) for each in run.options}
+    secrets = secrets_of(run.options)
+    try:
+        return _judge_result(await function(Target(run.address, run.port, options)), secrets)
+    except BaseException as error:  # sys.exit() must not end the worker
+        return _judge_error(error, secrets)
+
+
+def _judge_result(result: object, secrets: list[str]) -> Verdict:
+    if isinstance(result, bool):
+        return PASSED if result else Failed(Reason.BAD_ANSWER, "the function returned False")
+    if not isinstance(result, Result):
+        return Failed(Reason.FAULT, f"the function returned {type(result).__name__}, not a bool or a Result")
+    reason, weight = hide(str(result.reason), secrets), result.weight
+    if not result.passed:
+        return Failed(Reason.BAD_ANSWER, reason)
+    if weight is not None and not (type(weight) is int and 0 <= weight <= MAX_WEIGHT):
+        return Failed(Reason.FAULT, f"the weight of the Result is not an int from 0 to {MAX_WEIGHT}")
+    return Passed(reason, weight)
+
+
+def _judge_error(error: BaseException, secrets: list[str]) -> Verdict:
+    """Libraries wrap the error of the socket, which tells whether the server or this host has failed."""
+    text = describe(error, secrets)
+    for cause in _causes(error):
+        number = cause.errno if isinstance(cause, OSError) else None
+        if isinstance(cause, LocalProbeError):
+            return Unknown(cause.reason, cause.detail)
+        if isinstance(cause, ssl.SSLError):
+            return Failed(Reason.TLS, describe(cause, secrets))
+        if isinstance(cause, TimeoutError):
+            return Failed(Reason.TIMEOUT, text)
+        if number in LOCAL_ERRORS:
+            return Unknown(LOCAL_ERRORS[number], os.strerror(number))
+        if number in PEER_ERRORS and number not in NOT_ONLY_OF_SOCKETS:
+            return Failed(PEER_ERRORS[number], text)
+    return Failed(Reason.FAULT, text)
+
+
+def _causes(error: BaseException) -> Iterator[BaseException]:
+    chain = [error]
+    for each in chain:
+        yield each
+        if (cause := each.__cause__ or each.__context__) is not None and cause not in chain:
+            chain.append(cause)
+
+
+def describe(error: BaseException, secrets: Iterable[str]) -> str:
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return hide(f"{type(error).__name__}: {error}".removesuffix(": "), secrets)

@@ -1,0 +1,54 @@
+"""The daemon's part in Python checks. It loads the rest with the first configuration that has one."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.probing import Engine
+from keepalive_py.problem import Problem
+from keepalive_py.system import late_imports
+
+if TYPE_CHECKING:
+    from keepalive_py.python_checks.workers import Workers
+
+__all__ = ["PythonChecks"]
+
+WORKERS: Final = "keepalive_py.python_checks.workers"
+
+
+class PythonChecks(Component):
+    name = "python checks"
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._workers: Workers | None = None
+
+    async def _load(self) -> Workers:
+        if self._workers is None:
+            await late_imports.load(WORKERS)
+            self._workers = sys.modules[WORKERS].Workers(self._engine)
+        return self._workers
+
+    async def reload_obstacle(self, config: Config) -> str:
+        if not config.has_python_checks():
+            return ""
+        return late_imports.obstacle() or await (await self._load()).try_out(config)
+
+    async def prepare(self, config: Config) -> None:
+        if self._workers is not None or config.has_python_checks():
+            await (await self._load()).prepare(config)
+
+    async def configure(self, config: Config) -> None:
+        if self._workers is not None:
+            self._workers.retire_former()
+
+    def problems(self) -> Iterable[Problem]:
+        return () if self._workers is None else self._workers.problems()
+
+    async def close(self, *, keep_table: bool) -> None:
+        if self._workers is not None:
+            await self._workers.close()

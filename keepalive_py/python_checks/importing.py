@@ -1,0 +1,105 @@
+"""Import the function that a `call` names."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import os
+import sys
+import sysconfig
+import traceback
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Final
+
+from keepalive_py.checkers.called.common import Function
+from keepalive_py.notify.security import is_safe
+
+__all__ = ["CheckFunction", "Importer", "SafeFilesOnly", "describe_import_error", "require_safe"]
+
+CheckFunction = Callable[..., Awaitable[object]]
+PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
+STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
+
+
+class Importer:
+    """Executes each file once. `sources` has their bytes, as Latin-1; one that is there is not read."""
+
+    def __init__(self, sources: Mapping[str, str] | None = None) -> None:
+        self.sources = dict(sources or {})
+        self._modules: dict[str, ModuleType] = {}
+
+    def load(self, function: Function) -> CheckFunction:
+        """Raises whatever the module raises."""
+        place, _, name = function.name.rpartition(":")
+        module = importlib.import_module(place) if function.file is None else self._execute(place)
+        found: CheckFunction | None = getattr(module, name, None)
+        if found is None:
+            raise ImportError(f"{place} has no function `{name}`")
+        candidates = (found, inspect.unwrap(found), type(found).__call__)
+        if not any(map(inspect.iscoroutinefunction, candidates)):
+            raise TypeError(f"{_place_of(found) or place}: `{name}` must be defined with `async def`")
+        try:
+            inspect.signature(found, follow_wrapped=False).bind(None)
+        except TypeError:
+            raise TypeError(f"{_place_of(found) or place}: `{name}` must take one argument") from None
+        return found
+
+    def _execute(self, path: str) -> ModuleType:
+        if path not in self._modules:
+            if path not in self.sources:
+                with open(path, "rb") as stream:
+                    self.sources[path] = stream.read().decode("latin-1")
+            # The directory is last and the name is new, so that a file `redis.py` hides no library.
+            if os.path.dirname(path) not in sys.path:
+                sys.path.append(os.path.dirname(path))
+            module = ModuleType(f"keepalive_check_{len(self._modules)}")
+            module.__file__, sys.modules[module.__name__] = path, module
+            exec(compile(self.sources[path].encode("latin-1"), path, "exec", dont_inherit=True), vars(module))
+            self._modules[path] = module
+        return self._modules[path]
+
+
+def _place_of(function: object) -> str:
+    code = getattr(function, "__code__", None)
+    return "" if code is None else f"{code.co_filename}:{code.co_firstlineno}"
+
+
+def describe_import_error(error: BaseException) -> str:
+    """Return `FILE:LINE: text`, with the first line of the user's code that has led to the error."""
+    if isinstance(error, SyntaxError) and error.filename:
+        return f"{error.filename}:{error.lineno}: {type(error).__name__}: {error.msg}"
+    frames = traceback.extract_tb(error.__traceback__)
+    places = [f"{each.filename}:{each.lineno}" for each in frames if _is_the_users(each.filename)]
+    if not places:
+        return str(error)
+    origin = f" (raised at {places[-1]})" if places[-1] != places[0] else ""
+    return f"{places[0]}: {type(error).__name__}: {error}{origin}"
+
+
+def _is_the_users(file: str) -> bool:
+    is_standard = file.startswith(("<", f"{STANDARD_LIBRARY}/")) and "/site-packages/" not in file
+    return not is_standard and not file.startswith(f"{PACKAGE}/")
+
+
+class SafeFilesOnly:
+    """Script security for imports. It is first in `sys.meta_path`, and finds nothing itself."""
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+        spec: ModuleSpec | None = PathFinder.find_spec(name, path, target)
+        for finder in sys.meta_path:
+            if spec is None and finder is not SafeFilesOnly:  # such as that of an editable installation
+                spec = finder.find_spec(name, path, target)
+        if spec is not None and spec.has_location:
+            for file in filter(None, (spec.origin, spec.cached)):
+                require_safe(file)
+
+
+def require_safe(file: str) -> None:
+    """Raise ImportError if a user other than root can change the file, or create it."""
+    while not os.path.lexists(file):
+        file = os.path.dirname(file)
+    if not is_safe(file):
+        raise ImportError(f"{file} would run as root, and another user can change it")

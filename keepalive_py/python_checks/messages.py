@@ -1,0 +1,106 @@
+"""What the daemon and a worker of Python checks tell each other.
+
+The daemon sends the dataclasses here. A worker runs code that the daemon, as root, does not trust, so it
+answers in JSON, with a list that begins with one of these words:
+
+| word | rest | when |
+|---|---|---|
+| `importing` | index in `Setup.functions` | before each import |
+| `unusable` | index, text | after an import that failed |
+| `ready` | the text of each file that a `call` names, by its path | after all imports |
+| `verdict` | number of the request, `encode_verdict`, whether it has blocked the loop | after each run |
+| `exhausted` | key of the leaking check or 0, text | at a limit; the daemon then ends the worker |
+| `warning` | text | for the log |
+
+A worker that blocks or has crashed says nothing. So it keeps MARKS in memory that the daemon can read.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Mapping
+from typing import Any, Final
+
+from keepalive_py.checkers.called.common import CalledCheck, Function, Option, RunsAs
+from keepalive_py.checkers.operations import Source, source_of
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
+from keepalive_py.config.model import SslFiles
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+
+__all__ = ["MARKS", "MAX_RUNNING", "Request", "Run", "Setup", "decode_verdict", "dumps", "encode_verdict"]
+
+# The key of the check whose code is being executed, or 0; and the number of the last request that has begun.
+MARKS: Final = struct.Struct("qq")
+MAX_RUNNING: Final = 1000  # runs at a time in one worker
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """The first message. `sources` replace the files of their paths. `marks` is a descriptor."""
+
+    runs_as: RunsAs
+    functions: tuple[Function | None, ...]  # None: it is known to be unusable
+    sources: Mapping[str, str]
+    search_path: tuple[str, ...]
+    environment: Mapping[str, str]
+    ssl_files: SslFiles | None
+    marks: int
+    shows_output: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """All that one run of a check needs."""
+
+    function: Function
+    address: str
+    port: int
+    options: tuple[Option, ...]
+    timeout: float
+    source: Source
+
+    @classmethod
+    def of(cls, check: CalledCheck) -> Run:
+        address, port = str(check.target.address), check.target.port
+        return cls(
+            check.function(), address, port, check.all_options(), check.connect_timeout, source_of(check)
+        )
+
+    def key(self) -> int:
+        """Return a number that is the same for all runs of a check, and never 0."""
+        return hash(self) or 1
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """`key` is that of the run in the daemon: hashes differ between processes."""
+
+    number: int
+    key: int
+    run: Run
+
+
+def dumps(message: object) -> bytes:
+    return json.dumps(message).encode()
+
+
+def encode_verdict(verdict: Verdict) -> list[Any]:
+    if isinstance(verdict, Passed):
+        return ["passed", verdict.weight, verdict.detail]
+    return ["failed" if isinstance(verdict, Failed) else "unknown", verdict.reason.value, verdict.detail]
+
+
+def decode_verdict(fields: object) -> Verdict:
+    """Raises ValueError."""
+    match fields:
+        case ["passed", None, str(detail)]:
+            return Passed(detail)
+        case ["passed", int(weight), str(detail)] if 0 <= weight <= MAX_WEIGHT:
+            return Passed(detail, weight)
+        case ["failed", str(reason), str(detail)]:
+            return Failed(Reason(reason), detail)
+        case ["unknown", str(reason), str(detail)]:
+            return Unknown(Reason(reason), detail)
+    raise ValueError("not a verdict")

@@ -1,0 +1,152 @@
+"""What the host says about the Python checks of a configuration. None of their code runs here.
+
+A check that cannot run gets an error, which refuses a reload. At a start it stays, and is unknown.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from functools import cache
+from typing import Final
+
+from keepalive_py.checkers.called.common import CalledCheck, Option, RunsAs
+from keepalive_py.config.blocks.check import CheckConfig
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
+from keepalive_py.config.language.source import MAX_FILE_BYTES
+from keepalive_py.config.model import Config, RealServer
+from keepalive_py.config.preprocess.includes import escaped
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.config.secret import Secret
+from keepalive_py.control.http.tokens import BadTokens, open_private
+from keepalive_py.dataclasses import replace
+from keepalive_py.notify.script_check import map_values, replace_fields
+from keepalive_py.notify.security import ScriptPolicy, account, daemon_account, is_safe, missing_account
+from keepalive_py.python_checks.libraries import find_missing
+
+__all__ = ["read_option", "vet"]
+
+MAX_OPTION_BYTES: Final = 65536
+UNPRIVILEGED_USER: Final = "nobody"
+
+
+class CannotRun(Exception):
+    """The text says why, and what helps."""
+
+
+def vet(loaded: Loaded) -> Loaded:
+    """Return the configuration with account, options from files and obstacle in each Python check."""
+    config = loaded.config
+    assert config is not None
+    vetting = _Vetting(config)
+    services = tuple(
+        replace_fields(vs, real_servers=map_values(vs.real_servers, vetting.real_server))
+        for vs in config.virtual_servers
+    )
+    return replace(
+        loaded,
+        config=replace(config, virtual_servers=services),
+        diagnostics=(*loaded.diagnostics, *vetting.diagnostics.values()),
+        watched=(*loaded.watched, *sorted(map(escaped, vetting.files))),
+    )
+
+
+def read_option(option: Option) -> Option:
+    """Return the option with the content of its file, without the last line end. Raises CannotRun."""
+    try:
+        with open_private(str(option.value)) as stream:
+            content = stream.read(MAX_OPTION_BYTES + 1)
+    except (OSError, ValueError) as error:
+        raise CannotRun(f"{option.value}: {getattr(error, 'strerror', error)}") from None
+    except BadTokens as error:
+        raise CannotRun(str(error)) from None
+    if not content.strip() or len(content) > MAX_OPTION_BYTES:
+        raise CannotRun(f"{option.value} must have 1 to {MAX_OPTION_BYTES} bytes")
+    return Option(option.name, Secret(content.rstrip(b"\r\n").decode("utf-8", "surrogateescape")))
+
+
+class _Vetting:
+    """Looks once at what a thousand servers share, and reports it once."""
+
+    def __init__(self, config: Config) -> None:
+        self.diagnostics: dict[str, Diagnostic] = {}
+        self.files: set[str] = set()
+        self._policy = ScriptPolicy.of(config.global_defs)
+        self._find_missing = cache(find_missing)
+        self._find_mistake = cache(_find_mistake)
+        self._is_safe = cache(is_safe)
+        self._read_option = cache(read_option)
+        self._find_account = cache(self._look_up_account)
+
+    def real_server(self, rs: RealServer) -> RealServer:
+        return replace_fields(rs, checks=map_values(rs.checks, self._check))
+
+    def _check(self, check: CheckConfig) -> CheckConfig:
+        if not isinstance(check, CalledCheck):
+            return check
+        function = check.function()
+        self.files.update(filter(None, (function.file, *(str(each.value) for each in check.option_files()))))
+        try:
+            runs_as = self._find_account(check.user, function.is_ours)
+            if check.fwmark and runs_as.uid != 0:
+                raise CannotRun("only root may set fwmark: add `user root`")
+            if not function.is_ours:
+                self._check_code(check, function.file, runs_as)
+            elif command := self._find_missing(check.EXTRA):
+                raise CannotRun(f"the extra `{check.EXTRA}` is missing; install it with: {command}")
+            from_files = tuple(map(self._read_option, check.option_files()))
+        except CannotRun as error:
+            self._report(check, Severity.ERROR, "check-cannot-run", f"{check.KIND} cannot run: {error}")
+            return replace(check, obstacle=str(error))
+        return replace(check, runs_as=runs_as, from_files=from_files)
+
+    def _look_up_account(self, written: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
+        """Our own functions read what servers send, so they are root only on request."""
+        user, group = written or (None, None)
+        try:
+            found = self._policy.account_of(Script((), "", user, group))
+            if is_ours and user is None and (found is None or found.is_root):
+                user = UNPRIVILEGED_USER
+                found = account(user) if os.geteuid() == 0 else daemon_account()
+        except (LookupError, ValueError, OverflowError):
+            raise CannotRun(missing_account(user or "", group)) from None
+        if found is None:
+            raise CannotRun("there is no user to run it as: set `user`, or script_user in global_defs")
+        return RunsAs(found.uid, found.gid, found.groups, is_strict=self._policy.enforce and found.is_root)
+
+    def _check_code(self, check: CalledCheck, file: str | None, runs_as: RunsAs) -> None:
+        if not self._policy.enforce:
+            summary = "Python checks are executed but enable_script_security is not set"
+            self._report(check, Severity.WARNING, "python-security", summary)
+        if file is None:
+            return
+        if mistake := self._find_mistake(file):
+            raise CannotRun(mistake)
+        if 0 in (runs_as.uid, runs_as.gid) and not self._is_safe(file):
+            summary = f"{file} would run as root, and another user can change it"
+            if runs_as.is_strict:
+                raise CannotRun(f"{summary}: correct the permissions of its path, or set `user`")
+            self._report(check, Severity.WARNING, "python-security", summary)
+
+    def _report(self, check: CalledCheck, severity: Severity, code: str, summary: str) -> None:
+        exit_class = ExitClass.GENERAL if severity is Severity.ERROR else ExitClass.SECURITY
+        diagnostic = Diagnostic(severity, code, summary, subject=check.where, exit_class=exit_class)
+        self.diagnostics.setdefault(summary, diagnostic)
+
+
+def _find_mistake(file: str) -> str:
+    """Return why a file is no Python program, or ""."""
+    try:
+        status = os.stat(file)
+        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_FILE_BYTES:
+            return f"{file} is not a regular file, or too large"
+        with open(file, "rb") as stream:
+            compile(stream.read(), file, "exec", dont_inherit=True)
+    except OSError as error:
+        return f"{file}: {error.strerror}"
+    except SyntaxError as error:
+        return f"{file}:{error.lineno or 1}: {type(error).__name__}: {error.msg}"
+    except (ValueError, RecursionError, MemoryError) as error:
+        return f"{file}: {type(error).__name__}: {error}"
+    return ""

@@ -1,0 +1,96 @@
+"""The functions of PYTHON_CHECK, called in the process of the test instead of a worker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack
+
+from aiohttp import web
+
+from keepalive_py.checkers.called.common import CalledCheck, Function, Option
+from keepalive_py.checkers.operations import ANYWHERE, Call
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.config.secret import Secret
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
+from keepalive_py.probing import Engine
+from keepalive_py.python_checks.calling import call
+from keepalive_py.python_checks.importing import CheckFunction, Importer, describe_import_error
+from keepalive_py.python_checks.messages import Run
+from keepalive_py.python_checks.supervisor import Ticket
+from keepalive_py.python_checks.vetting import CannotRun, read_option
+from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.testing.application import ApplicationServer
+from keepalive_py.testing.backends import SHUTDOWN_TIMEOUT, BackendChoice
+from keepalive_py.testing.sandbox import Sandbox, inside
+
+__all__ = ["SimulatedPythonChecks", "run_function"]
+
+
+async def run_function(
+    function: CheckFunction,
+    backend: BackendChoice,
+    *,
+    options: Mapping[str, str] | None = None,
+    connect_timeout: float = 5.0,
+) -> Verdict:
+    """Return the verdict of one run against a scripted server or an aiohttp application."""
+    async with AsyncExitStack() as stack:
+        if isinstance(backend, web.Application):
+            runner = web.AppRunner(backend, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT)
+            await runner.setup()
+            stack.push_async_callback(runner.cleanup)
+            assert runner.server is not None
+            backend = ApplicationServer(runner.server, "application")
+            stack.push_async_callback(backend.aclose)
+            await backend.serve()
+        pairs = tuple(Option(name, value) for name, value in (options or {}).items())
+        run = Run(Function(""), backend.address, backend.port, pairs, connect_timeout, ANYWHERE)
+        return await call(function, run)
+
+
+class SimulatedPythonChecks(Component):
+    """Like a script, a function may reach anything. Each reload executes its file again."""
+
+    name = "python checks"
+
+    def __init__(self, engine: Engine, sandbox: Sandbox) -> None:
+        self._engine = engine
+        self._sandbox = sandbox
+        self._importer = Importer()
+        self._tasks: set[asyncio.Task[None]] = set()
+        engine.start_call = self._start_call
+
+    async def prepare(self, config: Config) -> None:
+        self._importer = Importer()
+
+    async def close(self, *, keep_table: bool) -> None:
+        await cancel_and_wait(list(self._tasks))
+
+    def _start_call(self, request: Call, on_result: Callable[[Verdict], None]) -> Ticket:
+        async def run() -> None:
+            with inside(None):
+                verdict = await self._evaluate(request.check)
+            ticket.finish(verdict)
+
+        ticket, task = Ticket(Run.of(request.check), self._engine, on_result), asyncio.create_task(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return ticket
+
+    async def _evaluate(self, check: CalledCheck) -> Verdict:
+        try:
+            function = self._importer.load(check.function())
+            from_files = tuple(map(self._read, check.option_files()))
+        except CannotRun as error:
+            return Unknown(Reason.LOCAL_ERROR, str(error))
+        except Exception as error:
+            return Unknown(Reason.LOCAL_ERROR, describe_import_error(error))
+        return await call(function, Run.of(replace(check, from_files=from_files)))
+
+    def _read(self, option: Option) -> Option:
+        """A test needs no secrets of the host: the path of such a file stands for its content."""
+        path = str(option.value)
+        return read_option(option) if self._sandbox.owns_path(path) else Option(option.name, Secret(path))
