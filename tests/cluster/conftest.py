@@ -1,4 +1,4 @@
-"""A real etcd, and daemons that use it."""
+"""A real etcd, and daemons that use it with the capabilities of their unit."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
+from lab.capabilities import those_of_the_unit
 from lab.cluster_nodes import Node, Nodes
 from lab.etcd import Etcd
 from until import until
@@ -28,8 +29,9 @@ def etcd(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Etcd]:
 @pytest.fixture
 async def nodes(tmp_path: Path, etcd: Etcd) -> AsyncIterator[Nodes]:
     nodes = Nodes(tmp_path, etcd)
-    yield nodes
-    await nodes.stop()
+    with those_of_the_unit():
+        yield nodes
+        await nodes.stop()
 
 
 @pytest.fixture

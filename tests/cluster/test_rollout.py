@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 from collections.abc import Awaitable, Callable
 from unittest import mock
@@ -68,6 +69,20 @@ async def test_the_nodes_follow_one_after_the_other(
     output = capsys.readouterr().out
     assert "weight 5" in output
     assert "more memory" in output
+
+
+async def test_a_version_replaces_the_file_of_another_user_behind_a_link(cluster: list[Node], capsys) -> None:
+    first, second, _ = cluster
+    link, target = second.directory / "shared.conf", second.directory / "target.conf"
+    link.rename(target)
+    link.symlink_to(target)
+    os.chown(target, 65534, 0)
+    write(first, text := SERVERS.replace("weight 1", "weight 5"))
+    assert await first.ctl("cluster", "config", "put", "--at-once") == 0
+    assert (link.is_symlink(), target.read_text(), target.stat().st_uid) == (True, text, 65534)
+    await until(lambda: all(each["version_running"] for each in first.membership.status()["nodes"].values()))
+    assert await first.ctl("cluster", "status") == 0
+    assert capsys.readouterr().out.count("shared version 1") == 3
 
 
 UNREACHABLE = SERVERS.replace("{ weight 1 }", "{\n TCP_CHECK {\n connect_port 1\n retry 0\n }\n}").replace(

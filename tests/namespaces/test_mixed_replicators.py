@@ -1,4 +1,4 @@
-"""A replicator of a release and one of this checkout copy each other's connections."""
+"""A replicator of a release and one of this checkout copy each other's connections, and their ends."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 from test_replicators import TIMEOUT, pair, records  # noqa: F401
 
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.kernel.codecs.conntrack_changes import extract_server_ends
+from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.sessions.replication.messages import decode_records
+from keepalive_py.sessions.replication.pending import Events
 
 # It answers each line with the number of connections that it has received.
 REPLICATOR = """
@@ -31,6 +34,10 @@ async def main():
 
 asyncio.run(main())
 """
+
+
+def open_ones(node):
+    return node.namespace.output(["conntrack", "-L", "--dst-nat"]).count("ESTABLISHED")
 
 
 @pytest.mark.parametrize("release", CLUSTER_RELEASES)
@@ -59,5 +66,8 @@ def test_both_get_copies(release, pair, tmp_path):  # noqa: F811
                 lambda: received() >= 20 and new.count("received") >= 10, within=TIMEOUT, what="copies"
             )
             eventually(lambda: new.status().is_copied, within=TIMEOUT, what="the confirmation")
+            ours = decode_records(4, entries)[10:]
+            new.namespace.call(new.replicator._pending.update, Events(closed=extract_server_ends(ours)), 0)
+            equal(lambda: open_ones(old), 10, within=TIMEOUT, what="the ends")
         finally:
             process.kill()

@@ -63,3 +63,9 @@ def test_what_is_remembered_is_a_file(fifo: Path) -> None:
     directory = StateDirectory(str(fifo.parent), said.append)
     assert directory.read(fifo.name) is None
     assert "not a regular file" in said[0]
+
+
+def test_a_pool_that_is_not_written_yet_is_empty() -> None:
+    pool = "/var/lib/keepalive_py/registered/no-such-pool.conf"
+    assert (FileSystem().glob(pool), FileSystem().read(pool)) == ([pool], b"allow_empty\n")
+    assert FileSystem().glob(pool.replace("registered/", "")) == []
