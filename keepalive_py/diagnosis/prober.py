@@ -26,6 +26,7 @@ from keepalive_py.wire.probes import ETHERTYPE, Kind, Reply
 FIRST_PORT, PORTS = 61000, 4536  # above those that Linux gives to sockets
 ATTEMPTS: Final = 3  # each from another port
 BATCH_SIZE: Final = 32  # probes between two readings of the answers
+MAX_LATE: Final = 1000  # packets that are read after the time
 ETH_P_ALL: Final = 3
 SNAP_BYTES: Final = 256
 BUFFER_BYTES: Final = 4 << 20
@@ -153,12 +154,16 @@ class Prober:
                 return
 
     def listen(self, seconds: float) -> None:
-        deadline = time.monotonic() + seconds
-        while (left := deadline - time.monotonic()) > 0:
-            if select.select([self._listener], [], [], left)[0]:
-                with contextlib.suppress(BlockingIOError):
-                    packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)
-                    self._on_packet(packet, ethertype, direction, Neighbour(interface, mac))
+        """Also read what has come meanwhile: on a busy host the time can pass before the first look."""
+        deadline, late = time.monotonic() + seconds, 0
+        while (
+            late < MAX_LATE
+            and select.select([self._listener], [], [], max(deadline - time.monotonic(), 0))[0]
+        ):
+            late += time.monotonic() > deadline
+            with contextlib.suppress(BlockingIOError):
+                packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)
+                self._on_packet(packet, ethertype, direction, Neighbour(interface, mac))
 
     def _on_packet(self, packet: bytes, ethertype: int, direction: int, sender: Neighbour) -> None:
         if address := packets.claimed_address(ethertype, packet):

@@ -1,6 +1,7 @@
 """python -m lab.soak COUNT: run so many operations. The exit status is 1 if a law was violated."""
 
 import argparse
+import signal
 import sys
 import tempfile
 from concurrent.futures import ProcessPoolExecutor
@@ -13,6 +14,7 @@ from lab.soak.run import soak
 
 
 def run(args, seed):
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are removed
     with tempfile.TemporaryDirectory(prefix="soak.") as temporary:
         directory = Path(args.keep or temporary, str(seed))
         directory.mkdir(parents=True)

@@ -6,7 +6,7 @@ from collections import Counter
 
 from keepalive_py.sessions.kernel import MAX_COPY_TIME
 from lab.soak.guide import NODES, SWITCHES
-from lab.soak.operations import WITNESS
+from lab.soak.operations import OPERATIONS, WITNESS
 from lab.soak.site import LOG, RANGE, SHOP, STATE, VIP
 
 MAX_YOUTH = 0.6  # s: a connection that is older survives its node
@@ -113,9 +113,10 @@ def resources(site):
 
 
 def growth(samples):
-    """The least of the last quarter is not above the most of the second. The first quarter fills caches."""
+    """The least of the last quarter is not above the most of the second. The first fills caches and
+    histories, so each needs all kinds of operation."""
     quarter = len(samples) // 4
-    for name in samples[0] if quarter >= 5 else ():
+    for name in samples[0] if quarter >= len(OPERATIONS) else ():
         early = max(sample[name] for sample in samples[quarter : 2 * quarter])
         late = min(sample[name] for sample in samples[-quarter:])
         limit = {"memory in kB": early * MAX_GROWTH, "etcd keys of the history": MAX_VERSION_KEYS}.get(

@@ -162,7 +162,7 @@ class Site(contextlib.ExitStack):
         return {int(re.search(r"sport=(\d+)", line)[1]): line for line in lines}
 
     def wait(self, condition, what):
-        return eventually(condition, within=PATIENCE, what=what, every=0.25)
+        return eventually(condition, within=PATIENCE, what=what, every=0.5)
 
     def save_logs(self):
         for name, machine in self.machines.items():
