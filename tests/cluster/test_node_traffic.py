@@ -1,4 +1,4 @@
-"""Two nodes lead clients to themselves by BGP, by VRRP or by both, and behave alike in each case."""
+"""Two nodes lead clients to themselves by VRRP, or by VRRP and BGP. The soak test has BGP alone."""
 
 import subprocess
 from pathlib import Path
@@ -32,7 +32,7 @@ VRRP = f"""vrrp_instance web {{
     }}
 }}
 """
-WAYS = {"BGP": {BY_BGP: BGP}, "VRRP": {BY_VRRP: VRRP}, "both": {BY_BGP: BGP, BY_VRRP: VRRP}}
+WAYS = {"VRRP": {BY_VRRP: VRRP}, "both": {BY_BGP: BGP, BY_VRRP: VRRP}}
 SERVICE = (
     "virtual_server %s 80 {\nlvs_method NAT\nlvs_sched rr\nprotocol TCP\nreal_server 10.0.0.9 80 {\n}\n}\n"
 )
