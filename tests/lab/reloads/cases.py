@@ -256,7 +256,7 @@ CHECKS = {
     "REDIS_CHECK": (servers.HTTP, ""),
     "FILE_CHECK": (servers.HTTP, "track_file N#a; weight 1"),
     "BFD_CHECK": (servers.HTTP, "name N#a"),
-    "EXPECT_CHECK": (servers.HTTP, "send PING; expect PONG"),
+    "EXPECT_CHECK": (servers.HTTP, r'send "GET / HTTP/1.0\r\n\r\n"; expect 200'),
 }
 BFD = "min_rx 100; min_tx 100; idle_tx 1000"
 SOURCES = {
@@ -296,7 +296,9 @@ def add_check(kind: str) -> None:
     # Silence passes a UDP check, and a fresh start is read before the default timeout would have ended.
     quick, silent = of(pace=QUICK), of("10.2.3.#", HURRIED + "; connect_timeout 0.5" * (kind == "UDP_CHECK"))
     # A server that refuses costs no dialogue, and must stay down through each change.
-    cheap = of("10.2.2.#") if kind in ("HTTP_GET", "SSL_GET", "SMTP_CHECK", "REDIS_CHECK") else {}
+    cheap = (
+        of("10.2.2.#") if kind in ("HTTP_GET", "SSL_GET", "SMTP_CHECK", "REDIS_CHECK", "EXPECT_CHECK") else {}
+    )
     ports = (port, port + 1, port + 2)[kind != "AGENT_CHECK" :]
     no_port = "a ping has no port" if kind == "PING_CHECK" else ""
     connection = {
@@ -356,20 +358,18 @@ def add_check(kind: str) -> None:
     if kind == "EXPECT_CHECK":
         secure = f"connect_port {servers.HTTPS}"
         table |= {
-            "send": V("one", "two", **of(lines="")),
-            "expect": V("other", "NG"),
-            "expect_regex": V("other", "N."),
+            "send": whole("send PING1; expect PONG", "send PING2; expect PONG", **of(lines="")),
+            "expect": V("delta", "beta"),
+            "expect_regex": V("d.lta", "b.ta"),
             "tls": V(inner=secure),
             "starttls": whole("starttls", **of(lines=secure)),
             "sni_name": V("one", "two", inner=f"{secure}; tls"),
             "tls_verify": V(inner=f"{secure}; sni_name server"),
             "tls_ca": V("/run/lab/tls/1.pem", "/run/lab/tls/2.pem", inner=f"{secure}; {TRUSTING}"),
         }
-        for name in ("expect", "expect_regex"):  # a wrong one waits for its timeout
-            table[name] |= quick
     block, scene, plain = (
         f"virtual_server/real_server/{kind}",
-        f"checks {list(CHECKS).index(kind) % 4 + 1}",
+        "checks 5" if kind == "EXPECT_CHECK" else f"checks {list(CHECKS).index(kind) % 4 + 1}",
         of(),
     )
     add(block, scene, plain["context"], plain["place"], table)
