@@ -73,12 +73,16 @@ def test_login_query_and_tls(site, servers):
         (pgsql(is_encrypted, "expect true", site.tls), "passed"),
         (pgsql(site.tls, "sni_name other.test"), "failed tls"),
         (pgsql(f"connect_port {REPLICA}", "tls"), "failed fault: ConnectionError: PostgreSQL server at"),
-        (pgsql('query "SELECT pg_sleep(600)"', "connect_timeout 1"), "failed timeout"),
         (pgsql("bindto 127.0.0.7"), 'failed bad-answer: error 28000: no pg_hba.conf entry'),
     ])  # fmt: skip
+    assert servers.sql(PRIMARY, "SELECT sum(sessions_abandoned) FROM pg_stat_database") == "0"
+
+
+def test_a_slow_query_is_cancelled(site, servers):
+    slow, meanwhile = (pgsql(f'query "SELECT pg_sleep({seconds})"') for seconds in (600, 0.8))
+    site.expect(PRIMARY, [(slow, "failed timeout"), (meanwhile, "passed")], timeout=3)
     sessions = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'lb'"
     eventually(lambda: servers.sql(PRIMARY, sessions) == "0", within=LIMIT, what="the end of the slow query")
-    assert servers.sql(PRIMARY, "SELECT sum(sessions_abandoned) FROM pg_stat_database") == "0"
 
 
 def test_a_server_that_is_starting(site, servers):

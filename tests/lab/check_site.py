@@ -100,9 +100,10 @@ class Node(KeepalivePy):
             self.reload_and_wait()
 
     def ctl(self, *words):
-        with contextlib.redirect_stdout(out := io.StringIO()), contextlib.redirect_stderr(out):
+        out = io.TextIOWrapper(io.BytesIO(), write_through=True)
+        with contextlib.redirect_stdout(out), contextlib.redirect_stderr(out):
             ctl.status_of(["--control", str(self.control), *map(str, words)])
-        return out.getvalue()
+        return out.buffer.getvalue().decode()
 
     def get(self, resource):
         return json.loads(self._request("GET", resource))
@@ -141,8 +142,9 @@ class Node(KeepalivePy):
             eventually(lambda name=name: list(self.directory.glob(name)), within=LIMIT, what=name)
         resources = ("/v1/status", "/v1/servers", "/v1/checks", "/v1/snapshot", "/v1/config", "/metrics")
         texts = [self._request("GET", each) for each in resources]
-        for words in (["show"], ["explain", "192.0.2.1", self.config], ["export", self.config]):
+        for words in (["show", "1"], ["explain", "192.0.2.1 80", self.config], ["export", self.config]):
             texts.append(self.ctl("config", *words))
+            assert "********" in texts[-1], texts[-1]
         assert self.stop() == 0
         files = [*self.directory.iterdir(), *(self.directory / "state").iterdir()]
         return "".join(texts + [each.read_text() for each in files if each.is_file() and each != self.config])
