@@ -10,16 +10,15 @@ status 1: the ratio is above its limit, or the checks are not on time.
 from __future__ import annotations
 
 import argparse
-import json
-import subprocess
 import sys
 import time
 from contextlib import ExitStack
-from pathlib import Path
 from typing import NamedTuple
 
 from isolated import isolate
 from sites import FIRST_PORT, KINDS, Site, descendants, wait_until, workshop
+
+from keepalive_py.cli.client import Client
 
 INTERVAL = 2.0  # seconds
 SERVERS, SCRIPT_SERVERS = 1000, 2
@@ -62,9 +61,8 @@ def measure(site: Site, block: str, servers: int, windows: int) -> Figures:
 
 def count_others(site: Site) -> int:
     """Return the runs that have not passed."""
-    ctl = Path(sys.executable).with_name("keepalive-ctl")
-    rows = json.loads(subprocess.check_output([ctl, "--control", site.control, "checks", "--json"]))
-    return sum(not run["passed"] for row in rows for run in row["history"])
+    probes = Client(str(site.control)).get("/v1/snapshot")["probes"]
+    return probes["failed"] + probes["unknown"]
 
 
 def compare(windows: int) -> bool:
