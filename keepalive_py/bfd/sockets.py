@@ -10,6 +10,7 @@ import errno
 import secrets
 import socket
 import struct
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
@@ -43,6 +44,7 @@ TTL_MESSAGES: Final = {
     (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT),
 }
 WILDCARD: Final = {Family.INET: "0.0.0.0", Family.INET6: "::"}
+UNUSED_GROUP: Final = {Family.INET: "239.255.255.255", Family.INET6: "ff0e::ffff"}
 
 
 class Local(NamedTuple):
@@ -51,6 +53,10 @@ class Local(NamedTuple):
     family: Family
     address: Address | None
     port: int
+
+    @property
+    def anywhere(self) -> Local:
+        return self._replace(address=None)
 
 
 class Datagram(NamedTuple):
@@ -66,18 +72,27 @@ def local_of(instance: BfdInstance) -> Local:
     return Local(family_of(instance.neighbor), instance.source, port)
 
 
-def receiver(local: Local) -> socket.socket:
-    """Open a receiving socket. Raise OSError.
+def receiver(local: Local, own: Mapping[Local, socket.socket]) -> socket.socket:
+    """Open a receiving socket beside the `own` ones. Raise OSError.
 
     It is bound to the configured source address if there is one, so that a routing daemon can use BFD on
-    other addresses."""
+    other addresses. One for any address shares its port only with our own."""
     sock = _udp(local.family)
+    wildcard = sock if local.address is None else own.get(local.anywhere)
+    shares = local.address is not None or any(each.anywhere == local for each in own)
     try:
-        if local.address is not None:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shares and local.address is None:
+            with _udp(local.family) as probe:  # it collides only with another program's wildcard
+                probe.bind((UNUSED_GROUP[local.family], local.port))
+        for each in filter(None, (sock, wildcard)):
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, shares)
         sock.setsockopt(*REPORT_TTL[local.family], 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_SIZE)
-        sock.bind(_address(local.address, local.family, local.port))
+        try:
+            sock.bind(_address(local.address, local.family, local.port))
+        finally:
+            if wildcard is not None:
+                wildcard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
     except OSError:
         sock.close()
         raise

@@ -313,9 +313,11 @@ class Speaker:
 
     def _update_filters(self) -> None:
         self._filter_timer = None
-        peers: dict[Local, dict[int, list[Peer]]] = {}
+        peers: dict[Local, dict[int, list[Peer]]] = {runner.local: {} for runner in self.runners.values()}
         for runner in self.runners.values():
-            peers.setdefault(runner.local, {}).setdefault(runner.lowest_ttl, []).append(runner.peer)
+            for local in peers:  # a session without a source may use that of another one
+                if runner.local in (local, local.anywhere):
+                    peers[local].setdefault(runner.lowest_ttl, []).append(runner.peer)
         self._receivers.filter(peers)
 
     # Packets.
@@ -343,7 +345,8 @@ class Speaker:
 
         RFC 5880 section 6.3 lets the address of a neighbor change once it knows our discriminator. This
         speaker and the socket filter do not, since an attacker would only have to guess that number."""
-        runner = self._by_neighbor.get((local, ip_address(sender)))
+        neighbor = ip_address(sender)
+        runner = self._by_neighbor.get((local, neighbor)) or self._by_neighbor.get((local.anywhere, neighbor))
         if runner is None or not runner.session.accepts(packet):
             raise WireError("no session")
         return runner

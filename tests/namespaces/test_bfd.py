@@ -314,6 +314,43 @@ def test_a_bird_on_the_same_host_may_speak_bfd_on_another_address(wire: Wire) ->
         local.end()
 
 
+@pytest.mark.parametrize("order", [1, -1], ids=["source first", "source last"])
+@pytest.mark.parametrize("source", ["10.0.0.1", "10.0.0.9"])
+def test_a_session_with_a_source_runs_beside_one_without(wire, order, source):
+    wire.ours.ip("address add 10.0.0.9/24 dev veth-a")
+    wire.theirs.ip("address add 10.0.0.3/24 dev veth-b")
+    sessions = {"10.0.0.2": None, "10.0.0.3": ip_address(source)}
+    ours = {
+        name: BfdInstance(name=name, neighbor=ip_address(name), source=own) for name, own in sessions.items()
+    }
+    theirs = {
+        name: BfdInstance(name=name, neighbor=own or ip_address("10.0.0.1"), source=ip_address(name))
+        for name, own in sessions.items()
+    }
+    other = wire.theirs.call(Speaker, lambda *_: None)
+    wire.theirs.call(other.attach, wire.theirs.loop)
+    wire.theirs.call(other.apply, theirs)
+    wire.ours.call(wire.speaker.apply, dict(list(ours.items())[::-order]))
+    try:
+        equal(lambda: list(map(wire.speaker.verdict, ours)), [UP, UP], within=COMES_UP, what="both are Up")
+    finally:
+        wire.theirs.call(other.close)
+
+
+def test_a_session_without_a_source_leaves_the_port_to_another_program(wire):
+    with wire.ours.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as other:
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        other.bind(("0.0.0.0", 3784))
+        ours = {
+            "bound": BfdInstance(
+                name="bound", neighbor=ip_address("10.0.0.2"), source=ip_address("10.0.0.1")
+            ),
+            "free": BfdInstance(name="free", neighbor=ip_address("10.0.0.3")),
+        }
+        wire.ours.call(wire.speaker.apply, ours)
+        assert "in use" in wire.speaker.verdict("free").detail
+
+
 # Authentication
 
 
