@@ -31,8 +31,8 @@ NO_EVENTS: Final[tuple[Event, ...]] = ()
 def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, Sequence[Event]]:
     """Apply the verdict of a check that has run. Return the seconds until its next run, and the events.
 
-    The first condition is the fast path: up, passed again, same weight. Verdicts of checks that are
-    suspended or were removed by a reload are ignored.
+    The first condition is the fast path: up, passed again, same weight. Verdicts of probes that are
+    suspended, and of checks that were removed by a reload, are ignored.
     """
     if (
         type(verdict) is Passed
@@ -44,7 +44,8 @@ def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, 
         return checker.config.delay_loop, NO_EVENTS
     server = checker.server
     service = server.service if server is not None else None
-    if server is None or service is None or service.suspended:
+    is_probed = not behaviour_of(checker.config).event_driven  # a file or a session does not report again
+    if server is None or service is None or (service.suspended and is_probed):
         return checker.config.delay_loop, NO_EVENTS
     checker.last = verdict
     if isinstance(verdict, Unknown):

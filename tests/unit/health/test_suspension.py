@@ -100,3 +100,11 @@ def test_an_address_is_reported_in_keepalived_s_words() -> None:
 
     assert address_line(address, added=True) == "Netlink reflector reports IP 10.0.0.1 added"
     assert address_line(address, added=False) == "Netlink reflector reports IP 10.0.0.1 removed"
+
+
+def test_a_file_counts_meanwhile_since_it_is_not_read_again():
+    life = Scenario(config(vs(rs(1, Check(kind="FILE_CHECK", retry=0)), ha_suspend=True)))
+
+    life.down.add(1)
+
+    assert life.until(5.0).pool() == {}
