@@ -18,7 +18,7 @@ from lab.daemons import Daemon, Keepalived, PreloadedKeepalivePy
 from lab.needs import lacking
 from lab.preload import Preload
 from lab.scenario import Scenario, load
-from lab.scenario_run import MAX_PARALLEL, Record, run_scenario
+from lab.scenario_run import MAX_PARALLEL, Record, patient_threads, run_scenario
 from lab.servers import self_signed
 
 from keepalive_py.lab.namespace import Namespace
@@ -46,7 +46,7 @@ def runs(request: pytest.FixtureRequest) -> Iterator[Runs]:
     def ours(namespace: Namespace, path: Path, options: tuple[str, ...]) -> Daemon:
         return PreloadedKeepalivePy(namespace, path, preload, options=options)
 
-    with ThreadPoolExecutor(MAX_PARALLEL) as pool:
+    with patient_threads(), ThreadPoolExecutor(MAX_PARALLEL) as pool:
 
         def start(scenario: Scenario) -> Both:
             return (

@@ -11,9 +11,10 @@ import os
 import re
 import ssl
 import stat
+import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -282,6 +283,20 @@ class ScenarioRun:
         os.close(self._fifo)
 
 
+@contextlib.contextmanager
+def patient_threads() -> Iterator[None]:
+    """Let threads wait for the interpreter's lock without waking every 5 ms.
+
+    In a user-mode kernel such a wakeup costs so much that a dozen waiting threads use the whole processor.
+    The one that has the lock then hardly runs, and all servers of the scenarios stand still for seconds."""
+    usual = sys.getswitchinterval()
+    sys.setswitchinterval(1.0)
+    try:
+        yield
+    finally:
+        sys.setswitchinterval(usual)
+
+
 def run_scenario(
     scenario: Scenario,
     make: Callable[[Namespace, Path, tuple[str, ...]], Daemon],
@@ -312,7 +327,7 @@ def main() -> None:
     def make(namespace: Namespace, path: Path, options: tuple[str, ...]) -> Daemon:
         return kind(namespace, path, options=options)
 
-    with ThreadPoolExecutor(MAX_PARALLEL) as pool:
+    with patient_threads(), ThreadPoolExecutor(MAX_PARALLEL) as pool:
         results = pool.map(lambda scenario: run_scenario(scenario, make, tls), scenarios)
         for scenario, records in zip(scenarios, results, strict=True):
             print(f"# {scenario.id}: {scenario.about}")
