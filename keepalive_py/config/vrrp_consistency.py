@@ -21,13 +21,6 @@ __all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
 
 MTU: Final = 1500  # bytes, of Ethernet
 MAX_INTERVAL: Final = 40.95  # s, 12 bits of centiseconds (RFC 9568 section 5.2.7)
-UNICAST_KEYWORDS: Final = (
-    "unicast_src_ip",
-    "unicast_peers",
-    "unicast_ttl",
-    "check_unicast_source",
-    "old_unicast_checksum",
-)
 
 
 def first_set(*values: Any) -> Any:
@@ -119,8 +112,13 @@ def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     capacity = advert_capacity(instance.family, version, MTU, 28 * is_signed + 24 * is_ah)
     if len(instance.virtual_addresses) > capacity:
         yield f"an advert has room for {capacity} addresses: the others are not in it"
+    is_plain = version == 3 and first_set(instance.checksum_as_version_2, defs.v3_checksum_as_v2)
+    if is_plain and instance.family is Family.INET and len(instance.unicast_peers) > 1:
+        yield "with v3_checksum_as_v2, keepalived sends wrong checksums to all peers but the first"
     has_peers = instance.unicast_peers or instance.unicast_fault_no_peer
-    if not has_peers and instance.written.intersection(UNICAST_KEYWORDS):
+    if not has_peers and instance.unicast_ttl is not None:
+        yield "there is no unicast_peer: adverts are multicast, and keepalived sends none; remove unicast_ttl"
+    elif not has_peers and instance.has_unicast_keyword:
         yield "there is no unicast_peer: adverts are multicast"
 
 
@@ -128,7 +126,7 @@ def _interfaces(instance: VrrpInstance) -> Iterator[str]:
     vmac = instance.virtual_mac
     if vmac is not None and instance.promote_secondaries:
         yield "promote_secondaries has no effect with use_vmac, which has it always"
-    if vmac is not None and instance.unicast_peers and not instance.transmit_from_base:
+    if vmac is not None and instance.has_unicast_keyword and not instance.transmit_from_base:
         yield "unicast adverts leave from the interface below: add vmac_xmit_base"
     if vmac is None and instance.transmit_from_base:
         yield "vmac_xmit_base has no effect without use_vmac"
@@ -150,6 +148,8 @@ def _strict_mode(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
         yield "strict mode has no authentication"
     if version_of(instance, defs) == 2 and "accept" in instance.written and not is_owner:
         yield "strict mode drops packets to the virtual addresses: accept has no effect"
+    if instance.unicast_peers:
+        yield "keepalived refuses unicast_peer in strict mode, and ends: add `strict_mode off`"
     if instance.virtual_mac is not None and instance.virtual_mac.address is not None:
         yield "strict mode has only the MAC address of the RFC"
     values = {

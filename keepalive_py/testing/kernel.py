@@ -154,3 +154,6 @@ class MachineKernel:
 
     def cancel_gratuitous(self, owner: str) -> None:
         """Do nothing: the model has no queue."""
+
+    def watch_announcements(self, on_announcements: object) -> None:
+        """Do nothing: the model has no frames."""

@@ -65,11 +65,20 @@ class InstanceStateLost:
 
 
 @dataclass(frozen=True, slots=True)
+class AddressClaimed:
+    """Another host has told the neighbours that it has an address of a master."""
+
+    instance: str  # name
+    address: Address
+    mac: str
+
+
+@dataclass(frozen=True, slots=True)
 class HostChanged:
     """`InterfaceState.is_prepared` or a result of `fault_of` has changed."""
 
 
-InterfaceEvent = LinkChanged | InstanceStateLost | HostChanged
+InterfaceEvent = LinkChanged | InstanceStateLost | AddressClaimed | HostChanged
 
 
 @dataclass(frozen=True, slots=True)

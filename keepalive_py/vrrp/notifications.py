@@ -197,12 +197,13 @@ class Notifications:
 
     def on_priority(self, change: messages.PriorityChanged) -> None:
         instance = self.config.vrrp_instances.get(change.instance)
-        if instance is None or change.state not in ("MASTER", "BACKUP"):
+        if instance is None or change.state == "INIT":
             return
         groups = (group for group in self.config.vrrp_groups.values() if change.instance in group.members)
         choices = (each.notify_priority_changes for each in (instance, *groups))
         if first_set(*choices, self.config.global_defs.vrrp_notify_priority_changes):
-            self._write("INSTANCE", change.instance, f"{change.state}_PRIORITY", change.priority)
+            word = "MASTER_PRIORITY" if change.state == "MASTER" else "BACKUP_PRIORITY"
+            self._write("INSTANCE", change.instance, word, change.priority)
 
     def _notify(self, kind: str, name: str, block: StateKeywords, state: str, priority: int) -> None:
         self._write(kind, name, state, priority)

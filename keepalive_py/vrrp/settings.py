@@ -77,15 +77,7 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
     counts: Counter[Family] = Counter()
     static_rules = tuple(number_rules(config.static_rules, counts))
     return InterfaceSettings(
-        instances=tuple(
-            dataclasses.replace(
-                instance,
-                virtual_rules=tuple(number_rules(instance.virtual_rules, counts)),
-                accept=accepts_packets(instance, defs),
-                garp_extra=first_set(instance.garp_extra, defs.vrrp_garp_extra_if),
-            )
-            for instance in instances
-        ),
+        instances=tuple(_resolved(instance, defs, counts) for instance in instances),
         static_addresses=config.static_addresses,
         static_routes=config.static_routes,
         static_rules=static_rules,
@@ -101,11 +93,26 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
     )
 
 
+def _resolved(instance: VrrpInstance, defs: GlobalDefs, rule_counts: Counter[Family]) -> VrrpInstance:
+    vmac, strict = instance.virtual_mac, is_strict(instance, defs)
+    from_base = instance.transmit_from_base or instance.has_unicast_keyword
+    return dataclasses.replace(
+        instance,
+        virtual_rules=tuple(number_rules(instance.virtual_rules, rule_counts)),
+        accept=accepts_packets(instance, defs),
+        garp_extra=first_set(instance.garp_extra, defs.vrrp_garp_extra_if),
+        virtual_mac=dataclasses.replace(vmac, address=None) if vmac and strict else vmac,
+        transmit_from_base=from_base and not strict,
+        promote_secondaries=instance.promote_secondaries and not (vmac or instance.ipvlan),
+    )
+
+
 def accepts_packets(instance: VrrpInstance, defs: GlobalDefs) -> bool:
     """Tell whether a master accepts packets to its addresses. Their owner always does (RFC 9568 section
     6.1)."""
     is_owner = priority_of(instance) == OWNER_PRIORITY
-    return is_owner or (instance.accept and not is_strict(instance, defs))
+    is_allowed = "accept" in instance.written and version_of(instance, defs) == 3
+    return is_owner or (instance.accept and (is_allowed or not is_strict(instance, defs)))
 
 
 def advert_interval(instance: VrrpInstance, version: int) -> float:
@@ -120,6 +127,7 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
     version, strict = version_of(instance, defs), is_strict(instance, defs)
     priority = priority_of(instance)
     is_owner = priority == OWNER_PRIORITY
+    starts_as_owner = is_owner and (strict or instance.state != "BACKUP")
     authentication, password = _authentication(instance, version, strict)
     has_ttl = any(peer.min_ttl is not None or peer.max_ttl is not None for peer in instance.unicast_peers)
     return RouterSettings(
@@ -131,9 +139,9 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         priority=priority,
         advert_interval=advert_interval(instance, version),
         addresses=tuple(address.address for address in instance.virtual_addresses),
-        starts_as_owner=is_owner and instance.state != "BACKUP",
+        starts_as_owner=starts_as_owner,
         preempt=not instance.nopreempt or is_owner,
-        preempt_delay=0.0 if instance.nopreempt or strict else instance.preempt_delay,
+        preempt_delay=0.0 if instance.nopreempt or strict or starts_as_owner else instance.preempt_delay,
         yields_after_pause_to=instance.timer_expired_backup if instance.nopreempt and not is_owner else None,
         authentication=authentication,
         password=password,
@@ -153,10 +161,10 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         **_gratuitous(instance, defs),
         lower_prio_no_advert=strict
         or first_set(instance.lower_prio_no_advert, defs.vrrp_lower_prio_no_advert),
-        higher_prio_send_advert=first_set(
-            instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert
-        ),
-        owner_ignores_adverts=first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts),
+        higher_prio_send_advert=not strict
+        and first_set(instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert),
+        owner_ignores_adverts=strict
+        or first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts),
         tracks_own_interface=not instance.dont_track_primary,
         trackers=tuple(_trackers(instance, group, config)),
         startup_delay=defs.vrrp_startup_delay,
@@ -193,20 +201,25 @@ def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> Hm
 
 
 def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
-    delay = 0 if defs.vrrp_min_garp else defs.vrrp_garp_master_delay
-    repeat = 1 if defs.vrrp_min_garp else defs.vrrp_garp_master_repeat
+    def general(name: str, least: int) -> int:
+        """`vrrp_min_garp` only replaces the defaults."""
+        value: int = getattr(defs, name)
+        return least if defs.vrrp_min_garp and value == getattr(GlobalDefs(), name) else value
+
+    delay, repeat = general("vrrp_garp_master_delay", 0), general("vrrp_garp_master_repeat", 1)
+    after_split = 0 if is_strict(instance, defs) else None
     return {
         "garp_delay": float(first_set(instance.garp_master_delay, delay)),
         "garp_repeat": first_set(instance.garp_master_repeat, repeat),
         "garp_refresh": float(first_set(instance.garp_master_refresh, defs.vrrp_garp_master_refresh)),
         "garp_refresh_repeat": first_set(
-            instance.garp_master_refresh_repeat, defs.vrrp_garp_master_refresh_repeat
+            instance.garp_master_refresh_repeat, general("vrrp_garp_master_refresh_repeat", 0)
         ),
         "garp_lower_prio_delay": float(
-            first_set(instance.garp_lower_prio_delay, defs.vrrp_garp_lower_prio_delay, delay)
+            first_set(after_split, instance.garp_lower_prio_delay, defs.vrrp_garp_lower_prio_delay, delay)
         ),
         "garp_lower_prio_repeat": first_set(
-            instance.garp_lower_prio_repeat, defs.vrrp_garp_lower_prio_repeat, repeat
+            after_split, instance.garp_lower_prio_repeat, defs.vrrp_garp_lower_prio_repeat, repeat
         ),
     }
 

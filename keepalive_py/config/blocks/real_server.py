@@ -194,6 +194,8 @@ class RealServer:
     @classmethod
     def on_close(cls, draft: Draft) -> None:
         """Refuse a server of another family than the virtual server's, unless a tunnel leads to it."""
+        if draft.values.get("lthreshold", 0) > draft.values.get("uthreshold", 0):
+            draft.warn("thresholds", "IPVS refuses an lthreshold above the uthreshold", field="lthreshold")
         service = draft.parent
         assert service is not None
         if draft.values.get("forwarding") is Forwarding.TUN:

@@ -82,6 +82,13 @@ class InitLine(Kind):
         return f"{number} overwrite" if overwrite else str(number)
 
 
+def _keep_weight(weight: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
+    """Only the default can be replaced, as in keepalived."""
+    if draft.values.get("weight_line", (1,))[0] != 1:
+        raise BadValue("`weight` is already set", word=0, code="repeated", notes=("the first one counts",))
+    return weight
+
+
 @dataclass(frozen=True, slots=True)
 class TrackFile:
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
@@ -89,7 +96,7 @@ class TrackFile:
             "weight",
             WeightLine(),
             into="weight_line",
-            on_duplicate=OnDuplicate.REFUSED,
+            check=_keep_weight,
             on_missing=OnMissingValue.ERROR,
             default_text="1",
             doc="Factor for the number in the file; with 0 any number other than 0 is a failure.",

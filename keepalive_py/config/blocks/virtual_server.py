@@ -145,6 +145,9 @@ def read_granularity(text: str, draft: Draft) -> IPv4Address | int:
     family = draft.values.setdefault("family", Family.INET if "." in text else Family.INET6)
     mask = Integer(1, 128).read(text) if family is Family.INET6 else _inet_aton(text)
     draft.values.setdefault("persistence_timeout", DEFAULT_PERSISTENCE)
+    if draft.head.group:
+        text = "keepalived ignores it for the addresses of a group; here it applies"
+        raise BadValue(text, code="granularity-of-group", exit_class=None, used=mask)
     if isinstance(mask, int):
         return mask
     if "." not in text:

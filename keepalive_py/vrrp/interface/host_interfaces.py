@@ -13,6 +13,7 @@ from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import (
     NOT_RENAMED,
+    AddressClaimed,
     HostChanged,
     InterfaceEvent,
     InterfaceSettings,
@@ -20,9 +21,10 @@ from keepalive_py.vrrp.actions import (
     LinkChanged,
 )
 from keepalive_py.vrrp.interface.address_writer import is_up
+from keepalive_py.vrrp.interface.announcements import Announcement
 from keepalive_py.vrrp.interface.extra_gratuitous import ExtraGratuitous
 from keepalive_py.vrrp.interface.kernel import Kernel
-from keepalive_py.vrrp.interface.wanted import STATIC, export_places, parse_claims, parse_places
+from keepalive_py.vrrp.interface.wanted import NOTHING, STATIC, export_places, parse_claims, parse_places
 from keepalive_py.vrrp.interface.writer import Writer
 
 RETRY_INTERVAL: Final = 1.0  # s
@@ -156,6 +158,15 @@ class HostInterfaces:
             if link is not None:
                 self._reported[name] = seen
 
+    def _on_announcements(self, announcements: set[Announcement]) -> None:
+        own = {link.hardware_address for link in self.kernel.table.links.values()}
+        macs = {each[:2]: each.mac for each in announcements if each.mac not in own}
+        for name in list(self.active) if any(address in self._virtual for _, address in macs) else ():
+            for place, wanted in self.writer.layout.holdings.get(name, NOTHING).addresses.items():
+                if place[:2] in macs:
+                    self.on_event(AddressClaimed(name, wanted.value.address, macs[place[:2]].hex(":")))
+                    break
+
     def _on_route_deleted(self) -> None:
         self.writer.routes.on_deleted()
         self._wake_later()
@@ -185,6 +196,8 @@ class HostInterfaces:
             await self.writer.reconcile(retries=retries)
             has_failures = self.writer.has_failures
         self._task = None
+        if self.active:
+            self.kernel.watch_announcements(self._on_announcements)
         if has_failures and self._retry is None:
             self._retry = self.loop.call_later(RETRY_INTERVAL, self._on_retry)
         if self._is_due:

@@ -9,6 +9,7 @@ from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
 from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place
 from keepalive_py.net import Address
 from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.announcements import Announcement
 from keepalive_py.vrrp.interface.routing import Route
 from keepalive_py.vrrp.interface.virtual_links import LinkChanges
 from keepalive_py.vrrp.interface.wanted import Claims, Filters, WantedAddress
@@ -58,5 +59,8 @@ class Kernel(Protocol):
     def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None: ...
 
     def cancel_gratuitous(self, owner: str) -> None: ...
+
+    def watch_announcements(self, on_announcements: Callable[[set[Announcement]], None]) -> None:
+        """Report the gratuitous ARP of other hosts from now on. A second call has no effect."""
 
     def close(self) -> None: ...

@@ -27,6 +27,7 @@ from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.announcements import Announcement, AnnouncementReader
 from keepalive_py.vrrp.interface.firewall import Firewall
 from keepalive_py.vrrp.interface.gratuitous import GratuitousSender
 from keepalive_py.vrrp.interface.host_record import HostRecord, promoting_secondaries
@@ -60,6 +61,7 @@ class LinuxKernel:
         self._keeping: asyncio.Task[None] | None = None
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._routes: NetlinkSocket | None = None
+        self._announcements: AnnouncementReader | None = None
         self._protocols: set[object] = set()  # of our routes
         self._on_route_deleted: Callable[[], None] = lambda: None
         self._additions: dict[Place, tuple[AddressOptions, bytes]] = {}
@@ -93,6 +95,8 @@ class LinuxKernel:
             asyncio.get_running_loop().remove_reader(self._routes)
             self._routes.close()
             self._routes = None
+        if self._announcements is not None:
+            self._announcements.close()
         for part in (self.gratuitous, self.table, self._channel, self._firewall, self._thread):
             part.close()
 
@@ -119,6 +123,9 @@ class LinuxKernel:
 
     def cancel_gratuitous(self, owner: str) -> None:
         self.gratuitous.cancel(owner)
+
+    def watch_announcements(self, on_announcements: Callable[[set[Announcement]], None]) -> None:
+        self._announcements = self._announcements or AnnouncementReader(on_announcements)
 
     # ------------------------------------------------------------ addresses
 

@@ -11,9 +11,9 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
-from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.blocks.vrrp.instance import VirtualMac, VrrpInstance
 from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, LinkEntry
-from keepalive_py.net import Address, Family
+from keepalive_py.net import Address, Family, family_of
 from keepalive_py.vrrp.actions import InterfaceSettings
 
 MAC_PREFIX: Final = {Family.INET: "00:00:5e:00:01", Family.INET6: "00:00:5e:00:02"}  # RFC 9568 section 7.3
@@ -32,7 +32,6 @@ class VirtualLink(NamedTuple):
     hardware_address: str = ""
     mode: str = "private"
     group: int = 0
-    has_ipv6: bool = False
 
     @property
     def kind(self) -> str:
@@ -62,14 +61,16 @@ class LinkChanges(NamedTuple):
 
 
 class LinkPlan:
-    """`by_place` has the interfaces by name of the instance and of the base. `claimed` are the names that
-    earlier plans had."""
+    """`by_place` has the interfaces by name of the instance, name of the base, and family. `claimed` are the
+    names that earlier plans had."""
 
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
         self.settings = settings
-        self.by_place: dict[tuple[str, str], VirtualLink] = {}
+        self.by_place: dict[tuple[str, str, Family], VirtualLink] = {}
         self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
-        needed = [(each, _virtual_link(each, base)) for each in settings.instances for base in _bases(each)]
+        needed = [
+            (each, _virtual_link(each, *place)) for each in settings.instances for place in _places(each)
+        ]
         if needed:
             self._choose_names(needed, links)
         self.by_name = {link.name: link for link in self.by_place.values()}
@@ -95,17 +96,18 @@ class LinkPlan:
         ):
             name = next(name for name in self._names(instance, link, found) if name not in taken)
             taken.add(name)
-            self.by_place[instance.name, link.base] = link._replace(name=name)
+            self.by_place[instance.name, link.base, link.family] = link._replace(name=name)
 
     def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
         settings, number = self.settings, instance.virtual_router_id
-        prefix = settings.vmac_prefix if link.base == instance.interface else settings.vmac_address_prefix
+        is_own = (link.base, link.family) == _place_of(instance)
+        prefix = settings.vmac_prefix if is_own else settings.vmac_address_prefix
         if link.name:
             yield link.name
         if present.startswith(prefix) and re.fullmatch(r"\d*\.\d+", present.removeprefix(prefix)):
             yield present
         yield f"{prefix}.{number}"
-        if instance.family is Family.INET6:
+        if link.family is Family.INET6:
             yield f"{prefix}6.{number}"
         yield from (f"{prefix}{count}.{number}" for count in itertools.count(1))
 
@@ -133,85 +135,86 @@ class LinkPlan:
 
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:
         """Return the interface of an address, or that of the instance (None)."""
-        base = (address.interface if address is not None else None) or instance.interface
-        link = self.by_place.get((instance.name, base))
-        uses_link = base == instance.interface or (
-            address is not None and (address.use_vmac or instance.use_vmac_addr)
-        )
-        if link is None or not uses_link:
+        base, family = _place_of(instance, address)
+        link = self.by_place.get((instance.name, base, family))
+        if link is None or not _has_link(instance, address):
             return base
         # An ipvlan interface has the MAC address of its base, and would not get the replies to its own ARP.
         return link.name if address is None or link.hardware_address else base
 
     def own_addresses(
-        self, instance: VrrpInstance, link_local: Address | None
-    ) -> Iterator[tuple[str, Address, int]]:
-        """Yield the address of the instance's own interface. An IPv6 VMAC has the link-local one of its base:
-        adverts must come from it. An ipvlan interface has that of the configuration."""
-        link = self.by_place.get((instance.name, instance.interface))
-        if link is not None and link.hardware_address and link.family is Family.INET6 and link_local:
-            yield link.name, link_local, 64
-        elif link is not None and instance.ipvlan is not None and instance.ipvlan.address is not None:
-            address = instance.ipvlan.address
-            yield link.name, address, instance.ipvlan.prefix_length or address.max_prefixlen
+        self, instance: VrrpInstance, link_locals: Mapping[str, Address | None]
+    ) -> Iterator[tuple[str, VirtualAddress]]:
+        """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
+        by default the link-local address of its base. An ipvlan interface has that of its line."""
+        for link in (link for (name, *_), link in self.by_place.items() if name == instance.name):
+            is_own = (link.base, link.family) == _place_of(instance)
+            if link.hardware_address and link.family is Family.INET6:
+                address = (instance.source if is_own else None) or link_locals.get(link.base)
+                if address and not (is_own and instance.transmit_from_base):
+                    yield link.name, VirtualAddress(address=address, prefix_length=64, preferred_lifetime=0)
+            elif is_own and instance.ipvlan is not None and (address := instance.ipvlan.address):
+                length = instance.ipvlan.prefix_length or address.max_prefixlen
+                yield link.name, VirtualAddress(address=address, prefix_length=length)
 
     def vmac_indexes(self, indexes: Mapping[str, int], family: Family) -> dict[int, int]:
         """Return the index of the base of each VMAC that has this family, by the index of the VMAC."""
         return {
             indexes[link.name]: indexes[link.base]
             for link in self.by_place.values()
-            if link.hardware_address
-            and (link.family is family or (family is Family.INET6 and link.has_ipv6))
-            and {link.name, link.base} <= indexes.keys()
+            if link.hardware_address and link.family is family and {link.name, link.base} <= indexes.keys()
         }
 
 
-def _bases(instance: VrrpInstance) -> Iterator[str]:
-    """Yield the interfaces on which the instance needs one of its own."""
-    if instance.virtual_mac is None and instance.ipvlan is None:
-        return
-    yield instance.interface
-    seen = {instance.interface}
-    for address in (*instance.virtual_addresses, *instance.excluded_addresses):
-        other = address.interface
-        if other is not None and other not in seen and (address.use_vmac or instance.use_vmac_addr):
-            seen.add(other)
-            yield other
+def _place_of(instance: VrrpInstance, address: VirtualAddress | None = None) -> tuple[str, Family]:
+    """Return the base and the family of an address, or those of the instance (None)."""
+    if address is None:
+        return instance.interface, instance.family
+    return address.interface or instance.interface, family_of(address.address)
 
 
-def _virtual_link(instance: VrrpInstance, base: str) -> VirtualLink:
+def _has_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
+    """Tell whether an address, or the instance (None), is on an interface above its base."""
+    if address is None or _place_of(instance, address) == _place_of(instance):
+        return bool(instance.virtual_mac or instance.ipvlan)
+    return (address.use_vmac and address.interface is not None) or instance.use_vmac_addr
+
+
+def _places(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
+    """Return where the instance needs an interface of its own."""
+    users = (None, *instance.virtual_addresses, *instance.excluded_addresses)
+    return dict.fromkeys(_place_of(instance, each) for each in users if _has_link(instance, each))
+
+
+def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualLink:
     """Return the interface with the name that the configuration gives it, or with ""."""
-    number = instance.virtual_router_id
-    settings = instance.virtual_mac or instance.ipvlan
-    assert settings is not None
-    name = (settings.interface or "") if base == instance.interface else ""
-    if instance.virtual_mac is None:
-        assert instance.ipvlan is not None
-        return VirtualLink(name, base, instance.family, "", instance.ipvlan.mode, settings.group or 0)
-    written = instance.virtual_mac.address or MAC_PREFIX[instance.family]
-    parts = [int(part, 16) for part in written.split(":")]
-    address = bytes(parts if len(parts) == 6 else [*parts, number]).hex(":")
-    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
-    has_ipv6 = any(entry.address.version == 6 for entry in addresses)
-    return VirtualLink(name, base, instance.family, address, group=settings.group or 0, has_ipv6=has_ipv6)
+    vmac, ipvlan = instance.virtual_mac or VirtualMac(), instance.ipvlan
+    is_own = (base, family) == _place_of(instance)
+    if is_own and instance.virtual_mac is None and ipvlan is not None:
+        return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)
+    parts = [int(part, 16) for part in (vmac.address or MAC_PREFIX[family]).split(":")]
+    address = bytes(parts if len(parts) == 6 else [*parts, instance.virtual_router_id]).hex(":")
+    link = VirtualLink("", base, family, address)
+    return link._replace(name=vmac.interface or "", group=vmac.group or 0) if is_own else link
 
 
 def _sysctls(links: Collection[VirtualLink], settings: InterfaceSettings) -> Iterator[tuple[str, int]]:
     """Yield the sysctls that make the host answer for a virtual MAC address on the right interface only."""
+    if not settings.handles_igmp:
+        yield "ipv4/igmp_link_local_mcast_reports", 0
     for instance in settings.instances:
         if instance.promote_secondaries:
             yield f"ipv4/conf/{instance.interface}/promote_secondaries", 1
     macvlans = [link for link in links if link.hardware_address]
     for link in macvlans:
         yield f"ipv4/conf/{link.name}/arp_ignore", 1
-        yield f"ipv4/conf/{link.base}/arp_ignore", 1
-        yield f"ipv4/conf/{link.base}/arp_filter", 1
-        if link.family is Family.INET6 or link.has_ipv6:  # it would solicit routers, and try addresses
-            yield f"ipv6/conf/{link.name}/accept_ra", 0
         if link.family is Family.INET6:
+            yield f"ipv6/conf/{link.name}/accept_ra", 0  # it would solicit routers, and try addresses
             yield f"ipv6/conf/{link.name}/addr_gen_mode", NO_LINK_LOCAL
             continue
+        yield f"ipv4/conf/{link.base}/arp_ignore", 1
+        yield f"ipv4/conf/{link.base}/arp_filter", 1
         yield f"ipv4/conf/{link.name}/accept_local", 1
         yield f"ipv4/conf/{link.name}/rp_filter", 0
         yield f"ipv4/conf/{link.name}/promote_secondaries", 1
-        yield f"ipv6/conf/{link.name}/disable_ipv6", int(not link.has_ipv6)
+        yield f"ipv6/conf/{link.name}/disable_ipv6", 1

@@ -103,11 +103,7 @@ class Layout:
         self.holdings: dict[str, Holding] = {}
         self.missing: set[str] = set()
         self._indexes = indexes
-        own = [
-            (name, VirtualAddress(address=address, prefix_length=length))
-            for each in settings.instances
-            for name, address, length in plan.own_addresses(each, link_locals.get(each.interface))
-        ]
+        own = [pair for each in settings.instances for pair in plan.own_addresses(each, link_locals)]
         self._add(LINKS, own, ())
         static = ((each.interface or settings.default_interface, each) for each in settings.static_addresses)
         self._add(STATIC, static, (*settings.static_routes, *settings.static_rules))

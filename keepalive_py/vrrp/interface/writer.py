@@ -142,8 +142,8 @@ class Writer:
         self.addresses.take_missing()
 
     async def _change_links(self, changes: LinkChanges) -> dict[str, int]:
-        """A new VMAC with IPv6 gets its filters first: the kernel sends MLD as soon as it is up."""
-        if not any(link.family is Family.INET6 or link.has_ipv6 for link, _ in changes.created):
+        """A new VMAC gets its filters first: IGMP and MLD follow as soon as it is up."""
+        if not any(link.hardware_address for link, _ in changes.created):
             return await self.kernel.change_links(changes)
         errors = await self.kernel.change_links(changes._replace(set_up=[]))
         await self.kernel.refresh()
@@ -192,7 +192,7 @@ class Writer:
             for name, holding in layout.holdings.items()
             if holding.addresses or holding.routes
         }
-        for (name, _), link in self.plan.by_place.items():
+        for (name, *_), link in self.plan.by_place.items():
             if number := self._link_errors.get(link.name):
                 faults[name] = f"cannot set up the interface {link.name}: {os.strerror(number)}"
         return {name: text for name, text in faults.items() if text}

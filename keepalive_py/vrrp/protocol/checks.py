@@ -170,7 +170,8 @@ class AdvertReader:
 
     def _has_old_checksum(self, packet: Packet, content: bytes) -> bool:
         """Recognize keepalived up to 1.3.6, which sums the multicast group for unicast packets."""
-        if packet.is_multicast or self.settings.old_unicast_checksum is False:
+        choice = self.settings.old_unicast_checksum
+        if choice is False or (packet.is_multicast and not choice):
             return False
         pseudo = vrrp.pseudo_header(packet.source, vrrp.GROUP_IPV4, len(content))
         return vrrp.checksum(pseudo + content) == 0

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from keepalive_py.net import Address
 from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
 
 if TYPE_CHECKING:
     from keepalive_py.vrrp.protocol.router import VirtualRouter
+
+FIRST_CLAIM_DELAY: Final = 1.0  # s
+MAX_CLAIM_DELAY: Final = 16.0
 
 
 class MasterRole:
@@ -21,6 +24,7 @@ class MasterRole:
         self.missed_at = NEVER
         self._second_burst: int | None = None  # its size, if it comes before the next refresh
         self._is_offering = False
+        self._claimed_at, self._claim_delay = -NEVER, FIRST_CLAIM_DELAY
 
     def begin(self, now: float) -> None:
         router = self.router
@@ -130,6 +134,20 @@ class MasterRole:
         settings = self.router.settings
         self.router.host.send_gratuitous(self.router, settings.garp_lower_prio_repeat)
         self._schedule_gratuitous(now, settings.garp_lower_prio_delay, settings.garp_lower_prio_repeat)
+
+    def on_claim(self, address: Address, mac: str, now: float) -> None:
+        """Take an address back from a host that has announced it: a backup may yield without an advert.
+
+        A better master's advert comes first, and cancels this. Two masters answer each other ever later."""
+        settings = self.router.settings
+        is_due = self._second_burst is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
+        if is_due or not settings.garp_lower_prio_repeat:
+            return
+        goes_on = now < self._claimed_at + 3 * MAX_CLAIM_DELAY
+        self._claim_delay = min(2 * self._claim_delay, MAX_CLAIM_DELAY) if goes_on else FIRST_CLAIM_DELAY
+        self._claimed_at, self._second_burst = now, settings.garp_lower_prio_repeat
+        self.gratuitous_at = min(self.gratuitous_at, now + self._claim_delay)
+        self.router.host.log(self.router, f"{mac} has claimed {address}: repeating the gratuitous ARP")
 
     def repeat_gratuitous_later(self, now: float) -> None:
         """Schedule the second burst of a new master."""

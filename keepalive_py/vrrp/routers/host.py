@@ -17,6 +17,14 @@ from keepalive_py.vrrp.routers.port import Port
 __all__ = ["RouterHost"]
 
 
+def _was_held_back(router: VirtualRouter, reason: Reason) -> bool:
+    """Tell whether a fault has ended, or the wait for the first result of a script."""
+    if reason is not Reason.START or router.state is RouterState.FAULT:
+        return reason is Reason.RECOVERED
+    trackers = (tracked for member in router.with_group for tracked in member.settings.trackers)
+    return any(tracked.kind == "script" and not tracked.weight for tracked in trackers)
+
+
 class RouterHost:
     """Implements `Host` and `GroupHost` of the protocol. `ports` are those of the speaker, by name."""
 
@@ -71,7 +79,7 @@ class RouterHost:
                 router.settings.name, router.state.name, router.priority, reason.value, detail
             )
         )
-        if reason is Reason.RECOVERED and router.settings.group is None and router.source is not None:
+        if _was_held_back(router, reason) and router.settings.group is None and router.source is not None:
             # The peers must reach this address at once, or they become masters as well.
             self._interfaces.send_gratuitous_for(router.settings.interface, [router.source])
         port.schedule()

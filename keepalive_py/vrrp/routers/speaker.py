@@ -14,7 +14,13 @@ from typing import Any, Final
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.net import Family
 from keepalive_py.vrrp import messages
-from keepalive_py.vrrp.actions import HostChanged, InstanceStateLost, InterfaceEvent, InterfaceState
+from keepalive_py.vrrp.actions import (
+    AddressClaimed,
+    HostChanged,
+    InstanceStateLost,
+    InterfaceEvent,
+    InterfaceState,
+)
 from keepalive_py.vrrp.adverts.exchange import AdvertExchange
 from keepalive_py.vrrp.adverts.sockets import OpenSocket
 from keepalive_py.vrrp.process_settings import VrrpSettings
@@ -182,6 +188,11 @@ class Speaker:
             port = self.ports.get(event.instance)
             if port is not None:
                 port.router.lose_state(event.what, self._loop.time())
+                port.schedule()
+        elif isinstance(event, AddressClaimed):
+            port = self.ports.get(event.instance)
+            if port is not None and port.router.state is RouterState.MASTER:
+                port.router.as_master.on_claim(event.address, event.mac, self._loop.time())
                 port.schedule()
         elif isinstance(event, HostChanged):
             self._look_again()

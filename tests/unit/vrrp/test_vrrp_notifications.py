@@ -108,6 +108,7 @@ async def test_fifo_lines_are_those_of_keepalived(notifier: Notifier) -> None:
     assert notifier.lines == [
         'INSTANCE "V" BACKUP 100',
         'INSTANCE "V" BACKUP_PRIORITY 80',
+        'INSTANCE "V" BACKUP_PRIORITY 70',
         'INSTANCE "V" MASTER_RX_LOWER_PRI 80',
         'GROUP "G" BACKUP 0',
     ]

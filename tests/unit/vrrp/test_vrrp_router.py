@@ -408,3 +408,27 @@ def test_a_master_after_a_pause(other, pause, state, repeats_arp):
 def test_a_tracked_priority_is_never_one_with_a_meaning_of_its_own(weight, value, priority):
     router, _, _ = build(trackers=(Tracked("script", "s", weight),))
     assert effect_of(router.settings, {("script", "s"): value}).priority == priority
+
+
+def test_a_master_takes_a_claimed_address_back_ever_later():
+    router, host, clock = build()
+    clock.run(20.0)
+    delays = []
+    for _ in range(6):
+        for _ in range(5):
+            router.as_master.on_claim(OWN, "02:00:00:00:00:09", clock.now)
+        delays.append(router.as_master.gratuitous_at - clock.now)
+        host.take()
+        clock.run(router.as_master.gratuitous_at)
+        assert host.take().count(("gratuitous", 5)) == 1
+    assert delays == [1, 2, 4, 8, 16, 16]
+
+
+def test_a_claim_of_a_better_master_is_not_answered():
+    router, host, clock = build()
+    clock.run(20.0)
+    router.as_master.on_claim(OWN, "02:00:00:00:00:09", clock.now)
+    router.on_advert(200, OTHER, 1.0, clock.now)
+    host.take()
+    clock.run(22.0)
+    assert host.take() == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.interface_lines import ExtraGratuitous, ExtraGratuitousLine
-from keepalive_py.config.schema.declarations import BadValue, OnMissingValue, keyword
+from keepalive_py.config.schema.declarations import BadValue, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.global_value_types import Cpus, OptionalWord
 from keepalive_py.config.schema.value_types import (
     Flag,
@@ -24,7 +24,7 @@ __all__ = ["VrrpSettings"]
 ERROR: Final[dict[str, Any]] = {"on_missing": OnMissingValue.ERROR}
 UNSET_ERROR: Final[dict[str, Any]] = {"default": None, "on_missing": OnMissingValue.ERROR}
 DELAY: Final = Integer(0, 4294, lenient=True)
-COUNT: Final = Integer(1, 2**31 - 1, lenient=True)
+COUNT: Final = Integer(1, 2**31 - 1, lenient=True, clamp=True)
 PAUSE: Final = Seconds(0.000001, 4294)
 
 
@@ -128,7 +128,7 @@ class VrrpSettings:
     vrrp_strict: bool = keyword("vrrp_strict", Switch(), default=False, doc="Default of strict_mode.")
     v3_checksum_as_v2: bool = keyword(
         "v3_checksum_as_v2",
-        Switch(),
+        Flag(),
         default=False,
         doc="Default of v3_checksum_as_v2 for all VRRP instances.",
     )
@@ -166,21 +166,29 @@ class VrrpSettings:
         doc="Interface of static addresses that name none.",
     )
     nftables: str = keyword(
-        "nftables", OptionalWord("keepalived", 31), default="keepalived",
+        "nftables", OptionalWord("keepalived", 31), on_duplicate=OnDuplicate.REFUSED, default="keepalived",
         doc="Name of the nftables table for `no_accept` and VMACs.",
     )  # fmt: skip
     vmac_prefix: str = keyword(
-        "vmac_prefix", Word(11), default="vrrp", doc="Start of the names of VMAC interfaces."
+        "vmac_prefix",
+        Word(11),
+        default="vrrp",
+        on_duplicate=OnDuplicate.REFUSED,
+        doc="Start of the names of VMAC interfaces.",
     )
     vmac_addr_prefix: str | None = keyword(
         "vmac_addr_prefix",
         Word(11),
         default=None,
+        on_duplicate=OnDuplicate.REFUSED,
         default_text="that of vmac_prefix",
         doc="Start of the names of VMAC interfaces for single addresses.",
     )
     disable_local_igmp: bool = keyword(
-        "disable_local_igmp", Flag(), default=False, doc="Let VMAC interfaces send their own IGMP reports."
+        "disable_local_igmp",
+        Flag(),
+        default=False,
+        doc="Send no IGMP reports for link-local groups, from any interface.",
     )
     log_unknown_vrids: bool = keyword(
         "log_unknown_vrids", Flag(), default=False, doc="Log adverts of unknown virtual routers."

@@ -31,10 +31,12 @@ from keepalive_py.config.language.diagnostics import Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import (
     BadValue,
+    Check,
     Draft,
     Keyword,
     Kind,
     MissingValue,
+    OnDuplicate,
     OnMissingValue,
     extra_keyword,
     keyword,
@@ -60,8 +62,15 @@ NEWER: Final = "after 2.2.7"
 OWNER: Final = 255
 ADDRESS_LINES: Final = Lines(AddressLine(), list_of)
 DEFAULT_PRIORITY: Final = 100
-COUNT: Final = Integer(1, 2**31 - 1, lenient=True)
+COUNT: Final = Integer(1, 2**31 - 1, lenient=True, clamp=True)
 DELAY: Final = Integer(0, 4294, lenient=True)
+UNICAST_KEYWORDS: Final = (
+    "unicast_src_ip",
+    "unicast_peers",
+    "unicast_fault_no_peer",
+    "check_unicast_source",
+    "old_unicast_checksum",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +124,44 @@ def _note_unicast(address: Address, draft: Draft) -> Address:
     """Tell `unicast_src_ip` from `mcast_src_ip`, which sets the same field."""
     draft.written["unicast_src_ip"] = draft.written.get("source", draft.where)  # type: ignore[assignment]
     return address
+
+
+def _cancel(field: str) -> Check:
+    """Return the check of a flag that undoes an earlier line with its opposite."""
+
+    def check(value: bool, draft: Draft) -> bool:
+        draft.values.pop(field, None)
+        return value
+
+    return check
+
+
+def _keep_master(state: str, draft: Draft) -> str:
+    if state == "BACKUP" and draft.values.get("state") == "MASTER" and "state" not in draft.invalid:
+        raise BadValue("the state is already MASTER, and stays so: remove one of the lines")
+    return state
+
+
+def _keep_version(version: int, draft: Draft) -> int:
+    """The first version counts, and an IPv6 address above the line has decided for 3."""
+    values = draft.values
+    lists = (*values.get("virtual_addresses", ()), *values.get("unicast_peers", ()))
+    first = next((entry.address for entries in lists for entry in entries), values.get("source"))
+    is_ipv6 = values.get("native_ipv6") or (first is not None and first.version == 6)
+    if version != values.get("version", version) or (version == 2 and is_ipv6):
+        raise BadValue(f"an earlier line has decided against version {version}: remove one of them")
+    return version
+
+
+def _add_to_vmac(later: VirtualMac, draft: Draft) -> VirtualMac:
+    """A second line adds what the first does not have."""
+    first: VirtualMac = draft.values.get("virtual_mac", later)
+    return VirtualMac(
+        interface=first.interface or later.interface,
+        address=first.address or later.address,
+        group=first.group if later.group is None else later.group,
+        netlink_notify=first.netlink_notify or later.netlink_notify,
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -180,10 +227,11 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
-            "preempt", Flag(), default_text="on", doc="Take over from a master with a lower priority."
+            "preempt", Flag(), default_text="on", check=_cancel("nopreempt"),
+            doc="Take over from a master with a lower priority.",
         ),
         extra_keyword(
-            "accept", Flag(), default_text="on, except in strict mode",
+            "accept", Flag(), default_text="on, except in strict mode", check=_cancel("no_accept"),
             doc="Accept packets to the virtual addresses.",
         ),
         extra_keyword("no_accept", Flag(), doc="Drop packets to the virtual addresses."),
@@ -217,6 +265,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         StateWord(),
         default=None,
         default_text="BACKUP",
+        check=_keep_master,
         doc="State at the start. MASTER without a priority means priority 255.",
     )
     interface: str = keyword("interface", Interface(), default="", doc="Interface of the adverts.")
@@ -242,6 +291,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         Integer(2, 3, lenient=True),
         default=None,
         default_text="that of vrrp_version; for IPv6 3",
+        check=_keep_version,
         doc="Version of VRRP.",
     )
     native_ipv6: bool = keyword("native_ipv6", Flag(), default=False, doc="Use IPv6 and version 3.")
@@ -370,6 +420,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         "use_vmac",
         VirtualMacLine(),
         default=None,
+        check=_add_to_vmac,
         doc="Use the MAC address of the RFC, on a macvlan interface named vrrp.VRID by default.",
     )
     use_vmac_addr: bool = keyword(
@@ -407,7 +458,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         doc="With nopreempt: become a backup after a pause in which a node of this priority takes over.",
     )  # fmt: skip
     sync_daemon_interface: str | None = keyword(
-        "lvs_sync_daemon_interface", Interface(), default=None,
+        "lvs_sync_daemon_interface", Interface(), on_duplicate=OnDuplicate.REFUSED, default=None,
         deprecated="lvs_sync_daemon in global_defs", doc="Interface of the IPVS sync daemon.",
     )  # fmt: skip
     written: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # names of fields
@@ -417,6 +468,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     def is_complete(self) -> bool:
         """Tell whether the instance can run."""
         return bool(self.virtual_router_id and (self.interface or self.unicast_peers))
+
+    @property
+    def has_unicast_keyword(self) -> bool:
+        return bool(self.unicast_peers or self.written.intersection(UNICAST_KEYWORDS))
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         if not self.accept:
@@ -438,6 +493,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         finish_trackers(draft)
         values["accept"] = not values.get("no_accept", False)
         _set_family(draft)
+        _drop_duplicates(draft)
         check_authentication(draft)
         _check_tracking(draft)
         if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
@@ -466,6 +522,18 @@ def _set_family(draft: Draft) -> None:
                 )  # fmt: skip
         if name in values:
             values[name] = [entry for entry in values[name] if family_of(entry.address) is values["family"]]
+
+
+def _drop_duplicates(draft: Draft) -> None:
+    """Keep the first line of each virtual address and of each peer."""
+    for name in ("virtual_addresses", "unicast_peers"):
+        kept: dict[Address, Any] = {}
+        for entry in draft.values.get(name, ()):
+            if kept.setdefault(entry.address, entry) is not entry:
+                text = f"{entry.address} is there twice: remove the second line, which is ignored"
+                draft.report("duplicate-address", text, field=name, severity=Severity.WARNING)
+        if kept:
+            draft.values[name] = list(kept.values())
 
 
 def _check_tracking(draft: Draft) -> None:

@@ -84,7 +84,7 @@ class VirtualMacLine(Kind):
             else:
                 if word == "name":
                     index, word = next(words, (index, ""))
-                values["interface"] = _interface(word, index)
+                values.setdefault("interface", _interface(word, index))
         return VirtualMac(**values)
 
     def write(self, value: VirtualMac) -> str:

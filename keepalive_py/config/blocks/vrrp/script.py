@@ -23,6 +23,11 @@ __all__ = ["TrackScript"]
 MAX_WEIGHT = 253
 
 
+def _keep_reverse(line: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
+    """A second line replaces only the number, as in keepalived."""
+    return line[0], line[1] or draft.values.get("weight_line", line)[1]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackScript:
     """A command that runs at an interval. With weight 0 its failure is a fault. Times are in seconds."""
@@ -30,7 +35,8 @@ class TrackScript:
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
             "weight", WeightLine(MAX_WEIGHT), into="weight_line", on_missing=OnMissingValue.ERROR,
-            default_text="0", doc="Change of the VRRP priority; with 0 a failure is a fault.",
+            check=_keep_reverse, default_text="0",
+            doc="Change of the VRRP priority; with 0 a failure is a fault.",
         ),
         extra_keyword(
             "user", Account(), into="account", on_missing=OnMissingValue.ERROR,

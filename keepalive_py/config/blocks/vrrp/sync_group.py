@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from keepalive_py.config.blocks.vrrp.common import StateKeywords, finish_trackers, join_blocks
-from keepalive_py.config.blocks.vrrp.tracking import list_of
-from keepalive_py.config.language.diagnostics import Span
-from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.diagnostics import Severity, Span
 from keepalive_py.config.schema.declarations import Custom, Draft, keyword
 from keepalive_py.config.schema.value_types import Flag, Lines, words_of
 from keepalive_py.dataclasses import dataclass, field
@@ -13,11 +11,11 @@ from keepalive_py.dataclasses import dataclass, field
 __all__ = ["NAME_LINES", "SyncGroup"]
 
 
-def _names(line: LogicalLine) -> str:
-    return line.words[0].text
+def _all_names(head: None, lines: list[list[str]], report: object) -> list[str]:
+    return [name for names in lines for name in names]
 
 
-NAME_LINES = Lines(Custom("name", _names, words_of), list_of)
+NAME_LINES = Lines(Custom("name", lambda line: list(line.texts), words_of), _all_names)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +35,9 @@ class SyncGroup(StateKeywords):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         draft.values["name"] = draft.head
+        if len(draft.values.get("members", ())) > 1:
+            text = "keepalived loses a sync group with a second `group`: put all names into one"
+            draft.report("two-groups", text, field="members", severity=Severity.WARNING)
         join_blocks(draft, "members")
         finish_trackers(draft)
         if not draft.values.get("members"):

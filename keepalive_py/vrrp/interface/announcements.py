@@ -1,0 +1,77 @@
+"""Receives the gratuitous ARP and the unsolicited neighbour advertisements of other hosts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from keepalive_py.kernel.raw_tcp import DROP, PASS, attach
+from keepalive_py.system import log
+
+BATCH: Final = 64  # packets of one wakeup
+PAUSE: Final = 0.02  # s between two wakeups, so that a flood does not keep a real-time process busy
+ETH_P_ARP: Final = 0x0806
+# Classic BPF: the sender's address is the target's; type 136 without the flag Solicited.
+IS_GRATUITOUS: Final = [(0x20, 0, 0, 14), (0x07, 0, 0, 0), (0x20, 0, 0, 24), (0x1D, 0, 1, 0), PASS, DROP]
+IS_UNSOLICITED: Final = [(0x30, 0, 0, 0), (0x15, 0, 3, 136), (0x30, 0, 0, 4), (0x45, 1, 0, 0x40), PASS, DROP]
+TARGET_MAC_OPTION: Final = b"\x02\x01"  # RFC 4861 section 4.6.1
+
+
+class Announcement(NamedTuple):
+    ifindex: int
+    address: bytes
+    mac: bytes
+
+
+class AnnouncementReader:
+    def __init__(self, on_announcements: Callable[[set[Announcement]], None]) -> None:
+        self._on_announcements = on_announcements
+        self._loop = asyncio.get_running_loop()
+        self._sockets: list[socket.socket] = []
+        self._timer: asyncio.TimerHandle | None = None
+        for family, kind, protocol, program in (
+            (socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ARP), IS_GRATUITOUS),
+            (socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6, IS_UNSOLICITED),
+        ):
+            try:
+                self._sockets.append(channel := socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol))
+                attach(channel, program)
+                if family == socket.AF_INET6:
+                    channel.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+            except OSError as error:  # such as a host without IPv6
+                log.logger.debug(f"Cannot watch for other owners of the virtual addresses: {error.strerror}")
+        self._listen()
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        for channel in self._sockets:
+            self._loop.remove_reader(channel)
+            channel.close()
+
+    def _listen(self) -> None:
+        for channel in self._sockets:
+            self._loop.add_reader(channel, self._read)
+
+    def _read(self) -> None:
+        found: set[Announcement] = set()
+        for channel in self._sockets:
+            self._loop.remove_reader(channel)
+            with contextlib.suppress(OSError):  # there are no more, or the link is gone
+                found.update(_announcements(channel))
+        self._timer = self._loop.call_later(PAUSE, self._listen)
+        self._on_announcements(found)
+
+
+def _announcements(channel: socket.socket) -> Iterator[Announcement]:
+    for _ in range(BATCH):
+        packet, ancillary, _flags, sender = channel.recvmsg(64, 64)
+        if channel.family == socket.AF_PACKET:
+            yield Announcement(socket.if_nametoindex(sender[0]), packet[14:18], packet[8:14])
+        elif ancillary and packet[24:26] == TARGET_MAC_OPTION:
+            (ifindex,) = struct.unpack_from("=i", ancillary[0][2], 16)  # of struct in6_pktinfo
+            yield Announcement(ifindex, packet[8:24], packet[26:32])
