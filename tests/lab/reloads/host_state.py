@@ -48,7 +48,7 @@ def same(one: object, other: object) -> bool:
 
 
 def kernel_facts() -> Facts:
-    return dict((*_links(), *_addresses_and_routes(), *_nftables(), *_ipvs(), *_sysctls(), *_filters()))
+    return dict((*_links(), *_addresses_and_routes(), *_nftables(), *ipvs_facts(), *_sysctls(), *_filters()))
 
 
 # ------------------------------------------------------------ links, addresses, routes, rules
@@ -192,7 +192,7 @@ def ipvs_servers() -> dict[str, int]:
     return weights
 
 
-def _ipvs() -> Iterator[tuple[str, object]]:
+def ipvs_facts() -> Iterator[tuple[str, object]]:
     if IPVS.exists():
         yield from ipvs_servers().items()
         yield from ((f"ipvs {line}", "") for line in run("ipvsadm -Sn").splitlines())

@@ -64,7 +64,7 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
     checked(libc.mount(source.encode(), target.encode(), kind.encode(), flags, options.encode() or None))
 
 
-def become_host(certificates: Path) -> None:
+def enter_own_namespaces() -> None:
     """Continue as the first process of new namespaces. All others end with it, and it with its parent."""
     checked(libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL))
     checked(libc.unshare(NEW_MOUNTS_NAME_PIDS_NETWORK))
@@ -75,6 +75,10 @@ def become_host(certificates: Path) -> None:
     mount("none", "/", flags=MS_REC | MS_PRIVATE)
     mount("proc", "/proc", "proc")
     mount("sysfs", "/sys", "sysfs", MS_RDONLY)
+
+
+def become_host(certificates: Path) -> None:
+    enter_own_namespaces()
     needed = {path: os.open(path, os.O_PATH) for path in (ROOT, Path(sys.prefix), certificates)}
     for directory in ("/run", "/var"):
         mount("none", directory, "tmpfs", options="mode=755")
