@@ -147,8 +147,8 @@ class LinkPlan:
     ) -> Iterator[tuple[str, VirtualAddress]]:
         """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
         by default the link-local address of its base. An ipvlan interface has that of its line."""
-        for link in (link for (name, *_), link in self.by_place.items() if name == instance.name):
-            is_own = (link.base, link.family) == _place_of(instance)
+        for place in _places(instance):
+            link, is_own = self.by_place[instance.name, *place], place == _place_of(instance)
             if link.hardware_address and link.family is Family.INET6:
                 address = (instance.source if is_own else None) or link_locals.get(link.base)
                 if address and not (is_own and instance.transmit_from_base):
@@ -182,7 +182,8 @@ def _has_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
 
 def _places(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
     """Return where the instance needs an interface of its own."""
-    users = (None, *instance.virtual_addresses, *instance.excluded_addresses)
+    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    users = (None, *(each for each in addresses if each.use_vmac or instance.use_vmac_addr))
     return dict.fromkeys(_place_of(instance, each) for each in users if _has_link(instance, each))
 
 
