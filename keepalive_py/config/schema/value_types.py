@@ -116,11 +116,11 @@ class Integer(Kind):
         sign, digits = match.groups() if match else ("", "")
         value = int(digits[:MAX_DIGITS] or 0) * (-1 if sign == "-" else 1)
         in_range = self.low <= value <= self.high
+        nearest = min(max(value, self.low), self.high) if self.clamp or in_range else self.fallback
         if match and match.end() < len(text):
-            lead = value if digits and self.lenient and in_range else self.fallback
+            lead = nearest if digits and self.lenient else self.fallback
             raise self._refusal(f"`{text}` is not a number", word, lead)
         if not in_range:
-            nearest = min(max(value, self.low), self.high) if self.clamp else self.fallback
             raise self._refusal(f"`{text}` is outside {self.range}", word, nearest)
         return value
 

@@ -54,6 +54,9 @@ def differences(file: File, keep: Path | None = None) -> list[str]:
                 keep.mkdir(parents=True, exist_ok=True)
                 shutil.copy(node.home / "log", keep / f"{node.name}.log")
                 (keep / "keepalived.conf").write_text(file.text)
+            for node in nodes:  # a user-mode kernel panics if a process is killed while it forks
+                node.take("stop")
+            _settle(nodes, "stop", time.monotonic())
             return [f"{step}: {each}" for each in found]
     return []
 
@@ -81,13 +84,17 @@ def _is_busy(node: Node, step: str, began: float) -> bool:
     return now < node.neighbour.announced_at + SECOND_BURST and now < began + 60
 
 
+def _settle(nodes: tuple[Node, Node], step: str, began: float) -> None:
+    while any(_is_busy(node, step, began) for node in nodes):
+        _wait(nodes, TICK)
+
+
 def _lasting_differences(nodes: tuple[Node, Node], step: str) -> list[str]:
     began = time.monotonic()
     _wait(nodes, REACTIONS.get(step.split()[0], 0.75))
     end = None
     while True:
-        while any(_is_busy(node, step, began) for node in nodes):
-            _wait(nodes, TICK)
+        _settle(nodes, step, began)
         for node in nodes:
             node.ask()
         _wait(nodes, TICK if end is None else 2.0)

@@ -122,7 +122,7 @@ class Writer:
             is_of_lvs = OF_LVS.search(name) and path in ("global_defs", "vrrp_instance")
             if is_known and self.chance(0.2 * self.has_lvs if is_of_lvs else share):
                 names.append(name)
-        names += [name for name in names if self.slips() and path and "src_ip" not in name]
+        names += [name for name in names if self.slips() and path and not re.search("(src|dst)_ip", name)]
         lines = [self.line(path, name) for name in names]
         return lines + [line for line in OBSOLETE.get(path.rpartition("/")[2], ()) if self.slips()]
 

@@ -87,12 +87,12 @@ VALUES: dict[str, list[str] | tuple[list[str], list[str]]] = {
         ],
     ),
     "virtual_ipaddress_excluded": [
-        "{ 10.5.#.1 }", "{ 10.5.#.1/24 dev eth1 }", "{ fd05:#::1/64 | 10.5.#.1 }",
-        "{ 10.5.#.1 dev eth1 use_vmac }",
+        "{ 10.5.#.1 }", "{ 10.5.#.2/24 dev eth1 }", "{ fd05:#::1/64 | 10.5.#.1 }",
+        "{ 10.5.#.3 dev eth1 use_vmac }",
     ],
     "virtual_routes": [
         "{ 10.6.#.0/24 via 172.16.0.2 }", "{ 10.6.#.0/24 via 172.16.1.2 dev eth1 metric 7 }",
-        "{ blackhole 10.6.#.0/24 }", "{ default via 172.16.0.2 dev eth0 table 1# }",
+        "{ blackhole 10.6.1#.0/24 }", "{ default via 172.16.0.2 dev eth0 table 1# }",
         "{ src 172.16.0.1 to 10.6.#.0/24 gw 172.16.0.2 }", "{ 10.6.#.0/24 dev eth1 scope link no_track }",
         "{ fd06:#::/64 via fd00::2 dev eth0 }", "{ 10.6.#.0/24 via 172.16.0.2 or 172.16.0.3 }",
         "{ 10.6.#.0/24 nexthop via 172.16.0.2 dev eth0 nexthop via 172.16.0.3 dev eth0 weight 2 }",

@@ -36,6 +36,7 @@ def settings(*parts):
         ("", f"{SIX}|version 2", "version", 3),
         ("", "priority 255|preempt_delay 9", "preempt_delay", 0),
         ("", "garp_master_repeat 0", "garp_repeat", 1),
+        ("", "garp_master_repeat 0;", "garp_repeat", 1),
         ("vrrp_min_garp|vrrp_garp_master_repeat 3", "", "garp_repeat", 3),
         ("vrrp_min_garp", "", "garp_refresh_repeat", 0),
         ("v3_checksum_as_v2 off", "", "checksum_without_pseudo_header", True),
