@@ -157,6 +157,7 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         checks_source=has_ttl or bool(first_set(instance.check_unicast_source, defs.vrrp_check_unicast_src)),
         checksum_without_pseudo_header=first_set(instance.checksum_as_version_2, defs.v3_checksum_as_v2),
         old_unicast_checksum=instance.old_unicast_checksum,
+        old_checksum_group=defs.vrrp_mcast_group4,
         down_timer_adverts=3 if strict else instance.down_timer_adverts or defs.vrrp_down_timer_adverts,
         **_gratuitous(instance, defs),
         lower_prio_no_advert=strict

@@ -77,7 +77,7 @@ class AdvertWriter:
         plain = settings.version == 2 or settings.checksum_without_pseudo_header
         if plain or settings.family is not Family.INET:
             return vrrp.encode(advert)
-        counted = vrrp.GROUP_IPV4 if self.uses_old_checksum else destination
+        counted = (settings.old_checksum_group or vrrp.GROUP_IPV4) if self.uses_old_checksum else destination
         length = vrrp.length_of(advert, 4)
         return vrrp.encode(advert, vrrp.pseudo_header(self.source, counted, length))
 

@@ -173,7 +173,8 @@ class AdvertReader:
         choice = self.settings.old_unicast_checksum
         if choice is False or (packet.is_multicast and not choice):
             return False
-        pseudo = vrrp.pseudo_header(packet.source, vrrp.GROUP_IPV4, len(content))
+        group = self.settings.old_checksum_group or vrrp.GROUP_IPV4
+        pseudo = vrrp.pseudo_header(packet.source, group, len(content))
         return vrrp.checksum(pseudo + content) == 0
 
     def _check_source(self, packet: Packet, *, has_trailer: bool) -> None:

@@ -85,6 +85,7 @@ class RouterSettings:
     checks_source: bool = False
     checksum_without_pseudo_header: bool = False
     old_unicast_checksum: bool | None = None  # None: adapt to the peer
+    old_checksum_group: Address | None = None  # what that checksum has as destination; None: the usual group
     down_timer_adverts: int = 3
     garp_delay: float = 5.0
     garp_repeat: int = 5

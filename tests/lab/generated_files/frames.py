@@ -15,8 +15,8 @@ from lab.reloads.wire import AH, ALL_PROTOCOLS, ICMP, ICMP6, PACKET_IGNORE_OUTGO
 ARP, IPV4, IPV6 = b"\x08\x06", b"\x08\x00", b"\x86\xdd"
 MAC = bytes.fromhex("020000000099")
 OWN_MACS = bytes.fromhex("0200000001")  # the beginning of those of a node's links
-FOUR, SIX, LINK_LOCAL, GROUP = (
-    ip_address(each).packed for each in ("172.16.0.2", "fd00::2", "fe80::2", "224.0.0.18")
+FOUR, SIX, LINK_LOCAL, *GROUPS = (
+    ip_address(each).packed for each in ("172.16.0.2", "fd00::2", "fe80::2", "224.0.0.18", "224.0.0.118")
 )
 STATIC = ("10.8.0.1", "fd08::1")  # only keepalive-py announces them
 SOURCES = ("172.16.0.1", "172.16.0.11", "fe80::1", "fd00::1")
@@ -153,8 +153,11 @@ class Neighbour:
                 continue  # the node would stay master, and answer each advert
             if not mac[0] & 1:
                 mac, target = OWN_MACS + b"\0", own
-            is_old = not checksum(pseudo_header(own, GROUP, VRRP, len(advert)) + advert)
-            counted = GROUP if is_old else target  # as `old_unicast_checksum` has it
+            # `old_unicast_checksum` counts a group in place of the target.
+            old = (
+                each for each in GROUPS if not checksum(pseudo_header(own, each, VRRP, len(advert)) + advert)
+            )
+            counted = next(old, target)
             pseudo = pseudo_header(source, counted, VRRP, len(advert)) if checksum(advert) else b""
             changed = with_checksum(advert[:2] + bytes((priority,)) + advert[3:], 6, pseudo)
             self._send(0, mac, packet(source, target, VRRP, changed))

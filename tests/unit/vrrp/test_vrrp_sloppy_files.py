@@ -95,6 +95,14 @@ def test_the_old_checksum_is_accepted_where_it_is_sent():
     )
 
 
+def test_the_old_checksum_counts_the_group_of_global_defs():
+    def sent(lines):
+        (router,) = settings(f"version 3|{lines}|{FOUR}", "vrrp_mcast_group4 224.0.0.118").routers
+        return list(AdvertWriter(router, ip_address("10.0.0.2")).packets(100, 1))
+
+    assert sent("old_unicast_checksum") == sent("")
+
+
 def test_the_first_prefix_and_the_first_reverse_stay():
     config = read(
         FOUR, "vmac_prefix a|vmac_prefix b", "vrrp_script S {|script /s|weight 1 reverse|weight 7|}"
