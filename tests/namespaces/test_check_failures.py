@@ -4,15 +4,18 @@ import asyncio
 import socket
 
 import pytest
-from lab.verdicts import first_verdict
 
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli.commands.try_checks import run_once
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.health.verdict import Failed, Passed, Unknown
 from keepalive_py.lab.namespace import Namespace, link
+from keepalive_py.probing import Engine
+from keepalive_py.python_checks.vetting import vet
+from keepalive_py.python_checks.workers import Workers
 
 URL = "url {\npath /\n}"
 CHECKS = [
@@ -23,6 +26,10 @@ CHECKS = [
     ("HTTP_GET", URL),
     ("SSL_GET", URL),
     ("AGENT_CHECK", "agent_required"),
+    ("EXPECT_CHECK", "expect hello"),
+    *((kind, "user root\nusername lb") for kind in ("MYSQL_CHECK", "PGSQL_CHECK", "GRPC_CHECK")),
+    ("LDAP_CHECK", "user root"),
+    ("PYTHON_CHECK", "user root\ncall keepalive_py.python_checks.clients.ldap:check"),
 ]
 SILENT_PORT = 7
 
@@ -55,18 +62,26 @@ def node():
 
 def verdicts(node, address, port=9, more="", checks=CHECKS, timeout=1):
     """Return the type of the verdict of each check."""
-
-    def check_of(kind, lines):
-        text = (
-            f"virtual_server fwmark 1 {{\nlb_algo rr\nlb_kind NAT\nreal_server {address} {port} {{\n"
-            f"{kind} {{\nconnect_timeout {timeout}\n{lines}\n{more}\n}}\n}}\n}}\n"
-        )
-        loaded = load("/c", Documents({"/c": text}), ReadOptions(), REGISTRY)
-        assert loaded.exit_status == 0, loaded.diagnostics
-        return loaded.config.virtual_servers[0].real_servers[0].checks[0]
+    blocks = "".join(f"{kind} {{\nconnect_timeout {timeout}\n{lines}\n{more}\n}}\n" for kind, lines in checks)
+    head = "virtual_server fwmark 1 {\nlb_algo rr\nlb_kind NAT\n"
+    text = f"{head}real_server {address} {port} {{\n{blocks}}}\n}}\n"
+    loaded = load("/c", Documents({"/c": text}), ReadOptions(), REGISTRY)
+    assert loaded.exit_status == 0, loaded.diagnostics
+    config = vet(loaded).config
+    [server] = config.virtual_servers[0].real_servers
 
     async def run():
-        return await asyncio.gather(*(first_verdict(check_of(*each)) for each in checks))
+        engine = Engine(registry=REGISTRY, on_error=lambda *_: None)
+        engine.attach(asyncio.get_running_loop())
+        workers = Workers(engine)
+        try:
+            await workers.prepare(config)
+            await workers.wait_imported()
+            results = await asyncio.gather(*(run_once(engine, check) for check in server.checks))
+            return [verdict for verdict, _ in results]
+        finally:
+            await workers.close()
+            await engine.close()
 
     return dict(zip(checks, map(type, node.run(run())), strict=True))
 
