@@ -58,7 +58,6 @@ async def test_nodes_find_each_other(monkeypatch: pytest.MonkeyPatch, nodes: Nod
     monkeypatch.setattr(component, "own_address", own_address)
     monkeypatch.setattr(component, "DATAPLANES", {"memory"})
     monkeypatch.setattr(SessionReplicator, "_wait_for_copies", change_nothing)
-    monkeypatch.setattr(component.rules, "apply", change_nothing)
 
     started = [await nodes.start(f"lvs{i}", SERVERS + REPLICATION % i) for i in (1, 2)]
     both = ("10.2.0.1", "10.2.0.2")
