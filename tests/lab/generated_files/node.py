@@ -22,6 +22,7 @@ from lab.reloads.network import inside, run
 
 LINKS = range(3)
 SYSCTLS = ("arp_ignore", "arp_filter", "accept_local", "promote_secondaries", "rp_filter")
+FAULT = 3  # in the dump
 DUMP = signal.SIGRTMIN + 2
 # Of keepalived.json. The kernel shows the lists, and the notify calls show the scripts.
 DUMPED = re.compile(
@@ -194,6 +195,8 @@ class Node:
         with contextlib.suppress(FileNotFoundError, ValueError):  # the next look finds it
             for each in json.loads((self.home / "keepalived.json").read_text()) if self.is_running else ():
                 data = each["data"]
+                if data["state"] == FAULT:
+                    del data["effective_priority"]  # keepalived keeps the weight of a file that is a fault
                 facts |= {f"dump {data['iname']} {key}": data[key] for key in filter(DUMPED.fullmatch, data)}
         return facts
 

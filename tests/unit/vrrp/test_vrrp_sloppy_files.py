@@ -35,6 +35,7 @@ def settings(*parts):
         ("", "version 3|version 2", "version", 3),
         ("", f"{SIX}|version 2", "version", 3),
         ("", "priority 255|preempt_delay 9", "preempt_delay", 0),
+        ("", "authentication {|auth_type PASS|}|authentication {|auth_pass one|}", "password", b"one"),
         ("", "garp_master_repeat 0", "garp_repeat", 1),
         ("", "garp_master_repeat 0;", "garp_repeat", 1),
         ("vrrp_min_garp|vrrp_garp_master_repeat 3", "", "garp_repeat", 3),

@@ -118,6 +118,8 @@ def find_key_mistake(secret: Secret) -> str:
 
 
 def check_authentication(draft: Draft) -> None:
+    if "authentication" in draft.values:
+        draft.values["authentication"] = finish_block(draft.values["authentication"])
     _check_hmac(draft)
     authentication = draft.values.get("authentication")
     if authentication is None:

@@ -235,7 +235,9 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
             doc="Accept packets to the virtual addresses.",
         ),
         extra_keyword("no_accept", Flag(), doc="Drop packets to the virtual addresses."),
-        extra_keyword("authentication", Block(Authentication), doc="Authentication of version 2."),
+        extra_keyword(
+            "authentication", Block(Authentication, merged=True), doc="Authentication of version 2."
+        ),
         extra_keyword(
             "auth_hmac", Block(HmacAuthentication, merged=True), into="hmac", since=NEWER,
             doc="Authentication of all versions, by an HMAC after each advert.",
