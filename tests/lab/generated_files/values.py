@@ -156,6 +156,7 @@ DIFFERENT_ON_PURPOSE = [
     ("v3_checksum_as_v2", "$^", r"unicast_peer {\n172.*\n172"),
     ("virtual_server group", "$^", "persistence_granularity"),
     ("vrrp_min_garp", "$^", "vrrp_garp_master_refresh_repeat"),
+    ("use_vmac", "$^", r"(unicast_src_ip|old_unicast_checksum) \S*[;,s]$"),
     ("", "unicast_peer", "unicast_ttl"),
 ]
 DIFFERENT_IN_OLD = [("", "$^", "use_vmac group"), ("::", "$^", "use_vmac")]  # keepalived 2.2.7
