@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 from lab.cluster_nodes import SERVERS, Node, Nodes
@@ -58,6 +59,7 @@ async def test_nodes_find_each_other(monkeypatch: pytest.MonkeyPatch, nodes: Nod
     monkeypatch.setattr(component, "own_address", own_address)
     monkeypatch.setattr(component, "DATAPLANES", {"memory"})
     monkeypatch.setattr(SessionReplicator, "_wait_for_copies", change_nothing)
+    monkeypatch.setattr(component, "NamedTable", mock.MagicMock())
 
     started = [await nodes.start(f"lvs{i}", SERVERS + REPLICATION % i) for i in (1, 2)]
     both = ("10.2.0.1", "10.2.0.2")
