@@ -7,6 +7,7 @@
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark`, `fwmark_table` | a `layer` around `fullnat.snat`: groups served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
+| `flows` | counts and deletes the connections of servers in conntrack |
 | `access` | lists of clients that are admitted or barred |
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |

@@ -194,10 +194,8 @@ class Diagnosis(Component):
                 lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
             )
         if self._missing:
-            what, remedy = (
-                "no traffic is balanced",
-                "load the module ip_vs or nf_tables, and restart the daemon",
-            )
+            what = "no traffic is balanced"
+            remedy = "load the module ip_vs or nf_tables, and restart the daemon"
             problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
         if before is not None and before.forwarding_off - off and conditions.refusals:
             self._writer.schedule_read()  # local addresses were refused meanwhile

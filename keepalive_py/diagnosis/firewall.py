@@ -198,9 +198,7 @@ class _Walk:
             return self._compare(fields, nft.number_in(fields, "op"), "data")
         if name == "range":
             low, high = self._compare(fields, AT_LEAST, "first"), self._compare(fields, AT_MOST, "last")
-            return (
-                None if low is None or high is None else (low and high) != bool(nft.number_in(fields, "op"))
-            )
+            return None if None in (low, high) else (low and high) != bool(nft.number_in(fields, "op"))
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":

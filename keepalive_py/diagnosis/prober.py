@@ -155,11 +155,8 @@ class Prober:
 
     def listen(self, seconds: float) -> None:
         """Also read what has come meanwhile: on a busy host the time can pass before the first look."""
-        deadline, late = time.monotonic() + seconds, 0
-        while (
-            late < MAX_LATE
-            and select.select([self._listener], [], [], max(deadline - time.monotonic(), 0))[0]
-        ):
+        deadline, late, listener = time.monotonic() + seconds, 0, [self._listener]
+        while late < MAX_LATE and select.select(listener, [], [], max(deadline - time.monotonic(), 0))[0]:
             late += time.monotonic() > deadline
             with contextlib.suppress(BlockingIOError):
                 packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)

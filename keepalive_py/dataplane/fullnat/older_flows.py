@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Iterable
 from functools import partial
 
-from keepalive_py.dataplane.nftables.flows import delete_stale
+from keepalive_py.dataplane.flows import delete_stale
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.plan.table import ServiceKey

@@ -22,6 +22,7 @@ from typing import Final
 from keepalive_py.config.blocks.session_replication import TABLE as REPLICATION_TABLE
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.flows import ConnectionCounts
 from keepalive_py.dataplane.fullnat.moved_connections import recounted
 from keepalive_py.dataplane.fullnat.older_flows import OlderFlows
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
@@ -29,7 +30,6 @@ from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
 from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.layer import Layer
-from keepalive_py.dataplane.nftables.flows import ConnectionCounts
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED

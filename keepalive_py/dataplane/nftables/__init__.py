@@ -7,7 +7,7 @@
 | `services` | the chains and elements of one service, inside of `kernel.codecs.nft_frame`; pure |
 | `reading` | from the content of the kernel's table back to services; pure |
 | `table` | the transactions |
-| `flows`, `counters` | the connections of servers that were removed; statistics |
+| `counters` | statistics |
 | `flowtable` | the optional fast path |
 | `component` | the flowtable, and what the operator must know, as a part of the daemon |
 

@@ -6,9 +6,9 @@ import time
 from collections import Counter, defaultdict
 from typing import Final
 
+from keepalive_py.dataplane.flows import ConnectionCounts
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.dataplane.nftables import services
-from keepalive_py.dataplane.nftables.flows import ConnectionCounts
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.kernel.codecs.nft_frame import kind_of
 from keepalive_py.kernel.nft_table import NamedTable

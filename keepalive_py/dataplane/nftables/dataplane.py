@@ -12,11 +12,12 @@ from typing import Final, TypeVar
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls, read_sysctl
 from keepalive_py.dataplane.interface import ServiceCounters, StepError
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.dataplane.nftables import NAME, flows, support
+from keepalive_py.dataplane.nftables import NAME, support
 from keepalive_py.dataplane.nftables.counters import Statistics
 from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.step_errors import service_of
