@@ -364,7 +364,7 @@ def add_check(kind: str) -> None:
             "tls": V(inner=secure),
             "starttls": whole(f"starttls; {needs}", **of(lines=secure)),
             "sni_name": V("one", "two", inner=f"{secure}; tls"),
-            "tls_verify": V(inner=f"{secure}; sni_name server"),
+            "tls_verify": V(inner=f"{secure}; tls; sni_name server"),
             "tls_ca": V("/run/lab/tls/1.pem", "/run/lab/tls/2.pem", inner=f"{secure}; {TRUSTING}"),
         }
     block, scene, plain = (

@@ -156,7 +156,8 @@ class Dialogue(asyncio.Protocol):
         try:
             while chunk := self.session.read():
                 plain += chunk
-            self.remarks += b"close_notify "
+            if b"close_notify" not in self.remarks:  # an alert may follow it
+                self.remarks += b"close_notify "
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError:
