@@ -193,7 +193,8 @@ def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualL
     is_own = (base, family) == _place_of(instance)
     if is_own and instance.virtual_mac is None and ipvlan is not None:
         return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)
-    parts = [int(part, 16) for part in (vmac.address or MAC_PREFIX[family]).split(":")]
+    written = vmac.address if is_own or base != instance.interface else None  # a base takes a MAC only once
+    parts = [int(part, 16) for part in (written or MAC_PREFIX[family]).split(":")]
     address = bytes(parts if len(parts) == 6 else [*parts, instance.virtual_router_id]).hex(":")
     link = VirtualLink("", base, family, address)
     return link._replace(name=vmac.interface or "", group=vmac.group or 0) if is_own else link

@@ -219,7 +219,8 @@ class Writer:
         tracked = [self.script(name) for name in "SG" if re.search(rf"^{name}\b", used, re.MULTILINE)]
         if re.search(r"\bF\b", used):
             head = self.choose(("track_file", "track_file", "vrrp_track_file"))
-            tracked.append(self.block(f"{head} F", ["file HOME/number", *self.some("track_file", 0.4)]))
+            lines = [line for line in self.some("track_file", 0.4) if not (self.has_lvs and "0 rev" in line)]
+            tracked.append(self.block(f"{head} F", ["file HOME/number", *lines]))
         defs = self.block("global_defs", ["vrrp_notify_fifo HOME/fifo", *self.defs])
         defs = defs.replace("{\n", "{\nscript_user root\n", 1)  # keepalived needs it above its users
         blocks = [*users, *tracked] if self.slips() else [*tracked, *users]

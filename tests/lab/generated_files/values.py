@@ -157,6 +157,7 @@ DIFFERENT_ON_PURPOSE = [
     ("virtual_server group", "$^", "persistence_granularity"),
     ("vrrp_min_garp", "$^", "vrrp_garp_master_refresh_repeat"),
     ("use_vmac", "$^", r"(unicast_src_ip|old_unicast_checksum) \S*[;,s]$"),
+    (r"use_vmac \S+ 02:", "$^", "use_vmac_addr"),
     ("", "unicast_peer", "unicast_ttl"),
 ]
 DIFFERENT_IN_OLD = [("", "$^", "use_vmac group"), ("::", "$^", "use_vmac")]  # keepalived 2.2.7

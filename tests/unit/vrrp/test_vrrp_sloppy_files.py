@@ -123,6 +123,7 @@ def test_only_the_default_weight_of_a_file_is_replaced(first, used):
     [
         ("use_vmac", "fd00::9", "eth0", None),
         ("use_vmac|use_vmac_addr", "fd00::9", "vrrp6.1", "00:00:5e:00:02:01"),
+        ("use_vmac 02:00:00:00:00:07|use_vmac_addr", "fd00::9", "vrrp6.1", "00:00:5e:00:02:01"),
         ("use_vmac_addr", "10.0.1.9 dev eth1", "vrrp.1", "00:00:5e:00:01:01"),
         ("", "10.0.1.9 dev eth1 use_vmac", "vrrp.1", "00:00:5e:00:01:01"),
     ],
