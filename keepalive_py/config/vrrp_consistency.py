@@ -14,7 +14,7 @@ from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
 from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.model import Config
-from keepalive_py.config.vrrp_trackers import cleared_weights, ignored_weights
+from keepalive_py.config.vrrp_trackers import cleared_weights, ignored_weights, unknown_services
 from keepalive_py.net import Family
 
 __all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
@@ -49,11 +49,11 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        for text in (*texts, *ignored_weights(instance, config)):
+        for text in (*texts, *ignored_weights(instance, config), *unknown_services(instance, config)):
             yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where)
     yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
-        for text in cleared_weights(group, config):
+        for text in (*cleared_weights(group, config), *unknown_services(group, config)):
             yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where)
     interfaces = Counter(name for each in config.garp_groups for name in each.interfaces)
     for name, count in interfaces.items():

@@ -12,9 +12,10 @@ from typing import Final, NamedTuple
 from keepalive_py.config.blocks.vrrp.common import DEFINITIONS, TRACK_FIELDS, StateKeywords
 from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
-from keepalive_py.config.model import Config
+from keepalive_py.config.language.spelling import nearest
+from keepalive_py.config.model import Config, VirtualServer
 
-__all__ = ["cleared_weights", "ignored_weights", "trackers_of"]
+__all__ = ["cleared_weights", "ignored_weights", "tracked_name", "trackers_of", "unknown_services"]
 
 ALWAYS_WEIGHTED: Final = ("interface", "process")
 DEFAULT_FILE_WEIGHT: Final = 1
@@ -59,6 +60,25 @@ def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
             yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {NO_OWNER}"
 
 
+def tracked_name(vs: VirtualServer) -> str:
+    """Return the name by which `track_service` means a virtual server."""
+    if vs.group is not None:
+        return vs.group
+    return f"fwmark:{vs.fwmark}" if vs.endpoint is None else str(vs.endpoint)
+
+
+def unknown_services(block: StateKeywords, config: Config) -> Iterator[str]:
+    for entry in block.track_service:
+        if not _has_service(entry.name, config):
+            close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
+            hint = f"did you mean `{close}`?" if close else "define it, or remove the line"
+            yield f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}"
+
+
+def _has_service(name: str, config: Config) -> bool:
+    return name in map(tracked_name, config.virtual_servers)
+
+
 def _restriction(instance: VrrpInstance, group: SyncGroup | None) -> str:
     """Return the remedy if the instance's own weights are restricted."""
     if group is not None and not group.tracking_weight:
@@ -88,6 +108,8 @@ def _written(block: StateKeywords, config: Config) -> Iterator[Tracker]:
                 if definition is None:
                     continue
                 weight, reverse = definition.weight, definition.reverse
+            elif field == "track_service" and not _has_service(entry.name, config):
+                continue
             yield Tracker(
                 field.removeprefix("track_"),
                 entry.name,

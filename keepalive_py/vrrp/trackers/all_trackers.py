@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from keepalive_py.config.model import Config, TrackFile, VirtualServer
+from keepalive_py.config.model import Config, TrackFile
+from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.health.verdict import Passed, Unknown, Verdict
 from keepalive_py.probing.children import Launcher
 from keepalive_py.system import log, upgrade
@@ -110,7 +111,7 @@ class AllTrackers:
         unchecked = {name: end for name, end in self._unchecked.items() if time.monotonic() < end}
         self._unchecked = {}
         for service in self._services():
-            for name in names_of_service(service.vs) & self._tracked_services:
+            if (name := tracked_name(service.vs)) in self._tracked_services:
                 found[name] = found.get(name, True) and service.quorum_up
                 is_open = name in unchecked and (("service", name) in self.values or not service.quorum_up)
                 if is_open and not all(checker.has_run for checker in service.checkers()):
@@ -159,12 +160,3 @@ def _of_kind(values: Mapping[TrackedObject, T], kind: str) -> dict[str, T]:
 
 def _select(blocks: Mapping[str, T], names: Iterable[TrackedObject], kind: str) -> dict[str, T]:
     return {name: blocks[name] for each, name in names if each == kind and name in blocks}
-
-
-def names_of_service(vs: VirtualServer) -> frozenset[str]:
-    """Return the names by which `track_service` can mean a virtual server."""
-    if vs.group is not None:
-        return frozenset({vs.group})
-    if vs.endpoint is not None:
-        return frozenset({str(vs.endpoint)})
-    return frozenset({f"fwmark:{vs.fwmark}"})

@@ -229,6 +229,12 @@ async def test_only_the_master_checks_with_ha_suspend_and_a_service_can_be_track
     await pair.expect_holder(VIP, "b", within=5)
 
 
+async def test_a_tracked_service_that_does_not_exist_leaves_the_pair_a_master(started):
+    pair = await started(config("track_service {\n 192.0.2.10:81\n}", SERVICE.replace("ha_suspend", "")))
+    await pair.advance(120)
+    await pair.expect_holder(VIP, "a", within=1)
+
+
 async def test_nodes_with_files_of_their_own_start_when_the_test_says(mock_pair, tmp_path):
     (tmp_path / "b.conf").write_text(config("nopreempt"))
     pair = await mock_pair({"a": config("nopreempt"), "b": tmp_path / "b.conf"}, start=False)

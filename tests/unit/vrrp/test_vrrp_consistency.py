@@ -132,6 +132,15 @@ def test_a_misspelt_tracker_is_reported_with_the_nearest_name() -> None:
     )
 
 
+def test_a_misspelt_service_is_reported_with_the_nearest_name() -> None:
+    service = "virtual_server 10.0.0.9 80 {\n lb_algo rr\n real_server 10.1.0.1 80 {\n }\n}\n"
+    found = loaded(TEXT.format("", "track_service {\n 10.0.0.9:81\n 10.0.0.9:80\n}") + service)
+    (diagnostic,) = (each for each in found.diagnostics if each.code == "vrrp-consistency")
+    assert diagnostic.summary.endswith(
+        "no virtual_server `10.0.0.9:81`, so it is not tracked; did you mean `10.0.0.9:80`?"
+    )
+
+
 def test_a_delay_may_name_a_missing_interface(tmp_path: Path) -> None:
     file = tmp_path / "keepalived.conf"
     file.write_text("interface_up_down_delays {\n nosuch0 1\n}\n")
