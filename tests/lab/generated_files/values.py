@@ -133,7 +133,7 @@ VALUES: dict[str, list[str] | tuple[list[str], list[str]]] = {
     "retry": ["1", "2"],
     "connect_timeout": ["8", "20"],
     "misc_timeout": ["20"],
-    "uthreshold": ["100", "0", "100\nlthreshold 10"],
+    "uthreshold": ["100", "0\nlthreshold 0", "100\nlthreshold 10"],
     "lthreshold": ["0"],
     "connect_port": ["80", "81"],
     "connect_ip": (["127.0.3.#"], ["fd02::3:#"]),

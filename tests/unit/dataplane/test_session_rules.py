@@ -59,9 +59,10 @@ def test_a_server_is_shared_if_two_ends_of_services_lead_to_one_of_its_ports(blo
 
 def test_only_what_is_used_has_a_table():
     assert tables(service(method="DR"), service(4, 81, method="NAT"), service(4, 82, method="NAT")) == set()
-    assert tables(service(), pools="local_address_group pool4 {\n 10.200.0.1 lo\n}\n") == {TIMEOUTS, STRAY}
+    pools = "local_address_group pool4 {\n 10.200.0.1 lo\n}\n"
+    assert tables(service(), pools=pools) == {TIMEOUTS, STRAY, FLUSH_GUARD}
     both = (service(), service(4, 81, "syn_proxy"))
-    assert tables(*both) == {TIMEOUTS, LOCAL, SHARED, SYN_PROXY, STRAY}
+    assert tables(*both) == {TIMEOUTS, LOCAL, SHARED, SYN_PROXY, STRAY, FLUSH_GUARD}
     assert tables(*both, in_ipvs=False) == {LOCAL, SYN_PROXY, STRAY, FLUSH_GUARD}
     assert tables(service(method="NAT", protocol="UDP"), in_ipvs=False) == {TIMEOUTS, FLUSH_GUARD}
 
