@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
+from lab import firewall
 from lab.chain import CLIENT, SERVERS, VIP, service
 from lab.site import doctor, outcomes
 from lab.visitors import request, visiting
@@ -16,10 +17,8 @@ from strategies import loaded
 from keepalive_py.cli.ctl import main
 from keepalive_py.diagnosis import component
 from keepalive_py.diagnosis.host import sysctl_command
-from keepalive_py.kernel.codecs import nft_objects
+from keepalive_py.kernel import nft_tracer
 from keepalive_py.kernel.codecs.nft_trace import FIRST_PACKETS, MAX_CONNECTIONS, NEW_PER_SECOND
-from keepalive_py.kernel.codecs.nftables import GET_TABLE
-from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.kernel.nft_tracer import Tracer
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -56,11 +55,7 @@ def examine(chain, *words):
 
 
 def tables(chain):
-    def read():
-        with closing(KernelRuleset()) as ruleset:
-            return [each[1] for each in ruleset._list(GET_TABLE, 0) if b"doctor" in each[1]]
-
-    return chain.node.call(read)
+    return [name for name in firewall.tables(chain.node) if "doctor" in name]
 
 
 def test_the_rules_of_a_killed_doctor_vanish(chain):
@@ -105,7 +100,7 @@ def test_a_flood_is_traced_only_in_part(chain):
 
 
 def test_a_kernel_without_owned_tables_is_not_watched(chain, monkeypatch):
-    monkeypatch.setattr(nft_objects, "TABLE_OWNER", 1 << 20)  # which this kernel does not know either
+    monkeypatch.setattr(nft_tracer, "TABLE_OWNER", 1 << 20)  # which this kernel does not know either
     chain.run(service())
     result = examine(chain)
     (step,) = (each for each in result["services"][0]["steps"] if each["step"] == "client")
