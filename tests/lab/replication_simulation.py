@@ -6,7 +6,7 @@ A history has clients whose ports recur, and one disturbance at a time. These la
 
 - A connection goes on, unless it moved before it was MAX_YOUTH old.
 - A port can be used again MIN_REST after its connection has ended.
-- Then no node has that connection as open, unless the only node that saw its end is out of reach.
+- After FORGET_TIME no node has it as open, unless the only node that saw its end is out of reach.
 - A node that says that its connections are copied has each on another node.
 """
 
@@ -28,7 +28,7 @@ from lab.conntrack_model import CLOSE, ESTABLISHED, TIME_WAIT, Conntrack, now
 
 CLIENT, VIP = bytes((198, 51, 100, 7)), bytes((192, 0, 2, 10))
 CLIENTS, DISTURBANCES = 24, 8
-MAX_YOUTH, MIN_REST = 0.6, 3.0  # s
+MAX_YOUTH, MIN_REST, FORGET_TIME = 0.6, 1.0, 3.0  # s
 RETRANSMISSIONS = (
     0.2,
     0.4,
@@ -175,7 +175,7 @@ class World:
     async def client(self, port):
         chance, ends = random.Random(self.chance.random()), ENDS_RECORDS[4].pack(6, CLIENT, port, VIP, 80)
         while True:
-            await asyncio.sleep(MIN_REST + chance.expovariate(chance.choice((1, 0.1))))
+            await asyncio.sleep(MIN_REST + chance.expovariate(chance.choice((3, 1, 0.1))))
             before, connection = self.connections.get(port), Connection(port, now())
             connection.may_be_lost = connection.may_be_left = bool(before and before.may_be_left)
             self.connections[port] = connection
@@ -321,7 +321,7 @@ class World:
             holders = self.holders(connection)
             if connection.may_be_left or connection.may_be_lost or not connection.translation:
                 continue
-            if 0 < connection.ended < now() - MIN_REST and holders:
+            if 0 < connection.ended < now() - FORGET_TIME and holders:
                 raise Violation(f"{connection} has ended, and is open on {sorted(holders)}")
             is_closing = any(
                 (entry := node.kernel.lookup(connection.translation[:13])) and entry.fins

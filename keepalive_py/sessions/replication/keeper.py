@@ -6,6 +6,7 @@ The methods raise ValueError, KeyError or struct.error for a malformed message.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container
 from itertools import chain
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
@@ -14,10 +15,11 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     Record,
     extract_ends,
     extract_server_ends,
+    select_destinations,
 )
 from keepalive_py.sessions.replication import holdings
 from keepalive_py.sessions.replication.messages import decode_ends, join_records
-from keepalive_py.sessions.replication.pending import PendingChanges
+from keepalive_py.sessions.replication.pending import QUIET_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
 
 
@@ -25,8 +27,11 @@ class Keeper:
     """`disputed` are the server's ends of connections that are used here although a member has reported
     their end. Their copies are gone, and have to be made again."""
 
-    def __init__(self, table: ConnectionTable, pending: PendingChanges, counters: Counter[str]) -> None:
+    def __init__(
+        self, table: ConnectionTable, pending: PendingChanges, counters: Counter[str], local: Container[bytes]
+    ) -> None:
         self.table = table
+        self._local = local
         self.disputed: list[Ends] = []
         self._pending = pending
         self._counters = counters
@@ -53,6 +58,15 @@ class Keeper:
         found = list(self.table.find(size, ends))
         self._pending.share(found)
         return found
+
+    def end(self, size: int, ends: bytes) -> None:
+        """Take a member's report of ends, which is LINGER_TIME old. This node may have used them again: with
+        its local addresses at any moment, with others in an entry that was left."""
+        reported = set(decode_ends(size, ends))
+        doubted = self._pending.just_begun(reported).union(select_destinations(reported, self._local))
+        if doubted:
+            self.forget_idle(size, b"".join(doubted), QUIET_TIME)
+        self.forget(size, b"".join(reported - doubted) if doubted else ends)
 
     def forget(self, size: int, ends: bytes) -> None:
         """Delete the entries to which packets with these ends belong."""

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_server_ends
 
 LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
+QUIET_TIME: Final = LINGER_TIME + 1  # s, rounded up as idle times are: an entry had no packet since that end
 MAX_MISSED: Final = 200_000  # connections, 25 MB
 
 
@@ -44,11 +45,11 @@ class MissedEnds:
     def clear(self) -> None:
         self._ended.clear()
 
-    def by_time(self) -> dict[int, list[Ends]]:
-        """Return them by a whole second at which they had ended."""
+    def by_time(self) -> dict[float, list[Ends]]:
+        """Return them by a quarter of a second at which they had ended."""
         groups = defaultdict(list)
         for ends, at in self._ended.items():
-            groups[int(at) + 1].append(ends)
+            groups[(int(at * 4) + 1) / 4].append(ends)
         return groups
 
 
@@ -62,6 +63,7 @@ class PendingChanges:
         self._shared: set[Ends] = set()  # those of them that a member has already
         self._offered: deque[set[Ends]] = deque([set()], maxlen=2)  # to members, since each of two updates
         self._ended: deque[tuple[float, set[Ends], set[Ends]]] = deque()  # due, closed, abandoned
+        self._begun: deque[set[Ends]] = deque()  # in the same updates
 
     def exclude_new(self, records: Sequence[Record]) -> list[Record]:
         """Return the connections that are not held back, for a member."""
@@ -86,7 +88,12 @@ class PendingChanges:
                     lingering.difference_update(reused)
                     self._shared |= reused
         self._ended.append((now + LINGER_TIME, self.drop(events.closed), self.drop(events.abandoned)))
+        self._begun.append(in_use)
         self._offered.append(set())
+
+    def just_begun(self, ends: set[Ends]) -> set[Ends]:
+        """Return those that were opened here within LINGER_TIME."""
+        return set[Ends]().union(*(ends & begun for begun in self._begun))
 
     def share(self, records: Sequence[Record]) -> None:
         """Note that a member has these connections, so it must learn of their end. Their begin may not have
@@ -106,6 +113,7 @@ class PendingChanges:
         abandoned: list[Ends] = []
         while self._ended and self._ended[0][0] <= now:
             _, some_closed, some_abandoned = self._ended.popleft()
+            self._begun.popleft()
             closed += some_closed
             abandoned += some_abandoned
         lasting = []

@@ -36,7 +36,13 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.offsets import encode_offsets
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
-from keepalive_py.sessions.replication.pending import LINGER_TIME, MAX_MISSED, MissedEnds, PendingChanges
+from keepalive_py.sessions.replication.pending import (
+    LINGER_TIME,
+    MAX_MISSED,
+    QUIET_TIME,
+    MissedEnds,
+    PendingChanges,
+)
 from keepalive_py.sessions.replication.resets import send_resets
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
@@ -64,7 +70,8 @@ class Replicator:
         self._loop = asyncio.get_running_loop()
         self._table = table
         self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
-        self._keeper = Keeper(table, self._pending, self.counters)
+        self._local = frozenset(settings.local_addresses)
+        self._keeper = Keeper(table, self._pending, self.counters, self._local)
         self._disputed: list[Ends] = []  # those of the keeper, after the members have deleted their copies
         self._missed = missed or MissedEnds()
         self._recent: deque[tuple[list[Ends], float]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
@@ -72,7 +79,6 @@ class Replicator:
         self._purge = asyncio.Event()
         self._server = ReplicationServer(settings, listening, self._keeper, self.counters)
         self._virtual = {address for address, _, _ in settings.services}
-        self._local = frozenset(settings.local_addresses)
         self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._refused: set[Ends] = set()  # by the buddy
@@ -157,7 +163,7 @@ class Replicator:
         self._send_to_all(encode_records(Kind.ENDED, closed))
         self._forget_guests(closed)
         for size, body in join_records(abandoned):
-            self._end_everywhere(size, body, LINGER_TIME)
+            self._end_everywhere(size, body, QUIET_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
         self._recent.append(([*closed, *abandoned], self._loop.time() - LINGER_TIME))
         if not self._are_all_connected():

@@ -116,7 +116,7 @@ class ReplicationServer:
         if kind == Kind.OFFSETS:
             self._keeper.table.expect_offsets(size, body)
         elif kind == Kind.ENDED:
-            self._keeper.forget(size, body)
+            self._keeper.end(size, body)
         elif kind == Kind.ENDED_BEFORE:
             self._keeper.forget_idle(size, body[TIME.size :], TIME.unpack_from(body)[0])
         elif kind == Kind.STALE:

@@ -1,5 +1,6 @@
 """What must hold after each operation. The functions yield what does not."""
 
+import math
 import re
 import time
 from collections import Counter
@@ -48,15 +49,18 @@ def wrong_holdings(site, traffic, turns):
         if is_busy and len(entries) < 2 and not any(may_cost(turn, each) for turn in turns[-5:]):
             yield f"only {list(entries)} hold the open {each}"
         for n, entry in entries.items() if 0 < each.ended < before - FORGET_TIME else ():
-            if not any(may_be_left(earlier, entry, turns) for earlier in traffic.history[port]):
+            history = traffic.history[port]
+            next_uses = [*(later.began for later in history[1:]), math.inf]
+            if not any(may_be_left(*pair, entry, turns) for pair in zip(history, next_uses, strict=False)):
                 yield f"node{n} holds the closed {each} {entry}"
 
 
-def may_be_left(connection, entry, turns):
-    """A lost connection has no end, and an end is lost with a node that has not told the others yet."""
+def may_be_left(connection, next_use, entry, turns):
+    """A lost connection has no end, and an end is lost with a node that has not told the others yet. Its next
+    daemon finds the end in the kernel, unless the port was used again by then."""
     is_copy = int(entry.split()[2]) <= MAX_COPY_TIME
     return bool(connection.error) or any(
-        (turn.died_at or (turn.misses_ends and is_copy))
+        (turn.died_at or (turn.misses_ends and (is_copy or next_use < turn.ended)))
         and turn.began - LINGER_TIME < connection.ended < turn.ended
         for turn in turns
     )

@@ -53,4 +53,4 @@ def test_an_end_is_not_sent_when_its_ports_are_in_use_again() -> None:
     assert pending.take(100.0) == ([entry(1)], [], [])
     missed.add([ends(1), ends(2)], 10.5)
     missed.discard([entry(1)])
-    assert missed.by_time() == {11: [ends(2)]}
+    assert missed.by_time() == {10.75: [ends(2)]}

@@ -6,6 +6,7 @@ import pytest
 from lab.replication_simulation import Violation, simulate
 
 from keepalive_py.sessions.replication import holdings, replicator
+from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import Kind
 from keepalive_py.sessions.replication.replicator import Replicator
 
@@ -30,6 +31,7 @@ MISTAKES = {
     "only the buddy learns of an end": (Replicator, "_send_to_all", tell_only_the_buddy_of_ends),
     "no member learns of a reset": (Replicator, "_end_everywhere", lambda *_: None),
     "a member that was away learns nothing": (Replicator, "_note_missed", lambda _: None),
+    "a late report ends the next connection": (Keeper, "end", Keeper.forget),
     "a leftover keeps its port": (holdings, "merge", keep_older_connections),
     "all members but the buddy get copies": (replicator, "keeps_copies", lambda _, is_buddy: not is_buddy),
 }
