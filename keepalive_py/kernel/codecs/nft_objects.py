@@ -230,8 +230,11 @@ def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -
 
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Encode an element without its key, whose length is a multiple of four."""
+    """Encode an element without its key, whose length is a multiple of four like that of the value."""
     value, comment = content
+    if isinstance(value, bytes) and any(value) and not comment:  # all values of one length have one frame
+        head, tail = _around_key(length, (bytes(len(value)), ""))
+        return head, tail[: -len(value)] + value
     more: dict[str, Value] = {"userdata": _comment(comment)} if comment else {}
     whole = _element(bytes(length), value, b"", **({"flags": 1} if content == INTERVAL_END else more))
     start = 3 * ATTRIBUTE.size  # the heads of the element, its key, and the value in that
