@@ -157,6 +157,4 @@ class Config:
     files: tuple[str, ...] = field(default=(), compare=False)
 
     def has_python_checks(self) -> bool:
-        return any(
-            each.IN_WORKER for vs in self.virtual_servers for rs in vs.real_servers for each in rs.checks
-        )
+        return any(vs.has_python_checks for vs in self.virtual_servers)

@@ -374,6 +374,11 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeyword
         doc="A real server.",
     )
     where: Span | None = field(default=None, compare=False)
+    has_python_checks: bool = field(default=False, init=False, compare=False, repr=False)
+
+    def __post_init__(self) -> None:
+        found = any(each.IN_WORKER for rs in self.real_servers for each in rs.checks)
+        object.__setattr__(self, "has_python_checks", found)
 
     def is_udp_only(self, groups: Mapping[str, VirtualServerGroup]) -> bool:
         """Tell whether all its traffic is UDP. A fwmark can stand for any protocol."""
