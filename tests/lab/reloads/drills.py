@@ -92,9 +92,9 @@ class Drills:
 
         def describe() -> None:
             times = [each.at for each in self.wire.since(self.began, f"probe {server}")]
-            priorities = (
-                each.fields["priority"] for each in self.wire.since(self.began, f"advert vrid {number}")
-            )
+            # The first probe may fail before the next advert, so that one is no start.
+            adverts = self.wire.since(self.began - 0.5, f"advert vrid {number}")
+            priorities = (each.fields["priority"] for each in adverts)
             weights = {
                 each.value for each in self.host.watcher.since(self.began) if f"to {server} " in each.key
             }
