@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.keeper import Keeper
@@ -124,16 +125,21 @@ class ReplicationServer:
         return ()
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
-        """Send the connections that use these local addresses, and the flows of UDP."""
+        """Send the connections that use these local addresses, and the flows of UDP. If that fails, the
+        member is disconnected, and so asks again."""
         table = self._keeper.table
-        async with self._listing:
-            async for used, copies in table.read_all():
-                flows = ((record, decode_flow(record)) for record in used + copies)
-                records = (
-                    record
-                    for record, flow in flows
-                    if len(flow.local) == size and (flow.local in addresses or flow.protocol == Protocol.UDP)
-                )
-                writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
-                await writer.drain()
-        writer.write(encode(Kind.OURS_COMPLETE))
+        try:
+            async with self._listing:
+                async for used, copies in table.read_all():
+                    flows = ((record, decode_flow(record)) for record in used + copies)
+                    records = (
+                        record
+                        for record, flow in flows
+                        if len(flow.local) == size
+                        and (flow.local in addresses or flow.protocol == Protocol.UDP)
+                    )
+                    writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
+                    await writer.drain()
+            writer.write(encode(Kind.OURS_COMPLETE))
+        except (KeepaliveError, OSError):  # the replicator reads the table too, and logs such errors
+            writer.transport.abort()

@@ -1,6 +1,7 @@
 """Who may copy connections to a node, and certificates that are renewed."""
 
 import asyncio
+import gc
 import ssl
 from collections import Counter
 from ipaddress import ip_address
@@ -9,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from keepalive_py.config.blocks.session_replication import SessionReplication
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.sessions.replication.messages import HEADER, TIME, VERSION, Kind, Settings, encode
@@ -48,6 +50,35 @@ async def test_only_a_member_with_the_same_protocol_is_answered(who, tmp_path):
         own = other if who == "another certificate" else settings
         context.load_cert_chain(own.certificate, own.key)
     assert await is_answered(settings, context, VERSION + (who == "another protocol")) == (who == "member")
+
+
+@pytest.mark.parametrize("fault", ["the member leaves", "the table cannot be read"])
+async def test_a_list_of_connections_that_breaks_off_ends_the_connection_quietly(fault, tmp_path):
+    settings, errors, reading = settings_in(tmp_path / "a"), [], asyncio.Event()
+    connecting, listening = create_contexts(settings)
+
+    async def read_all():
+        reading.set()
+        if fault == "the table cannot be read":
+            raise KeepaliveError("cannot read the connections")
+        for each in server._writers:
+            each.transport.abort()
+        for _ in range(10):
+            yield [], []
+
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    keeper = SimpleNamespace(table=SimpleNamespace(read_all=read_all))
+    server = ReplicationServer(settings, listening, keeper, Counter())
+    await server.start()
+    reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=connecting)
+    writer.write(encode(Kind.SEND_OURS, 4, bytes(4)))
+    await reading.wait()
+    assert await asyncio.wait_for(reader.read(), 5) == b""
+    writer.transport.abort()
+    server.close()
+    await asyncio.sleep(0.1)
+    gc.collect()
+    assert errors == []
 
 
 async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_path):
