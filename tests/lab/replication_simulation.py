@@ -4,7 +4,7 @@
 
 A history has clients whose ports recur, and one disturbance at a time. These laws must hold:
 
-- A connection goes on, unless it moved before it was MAX_YOUTH old.
+- A connection goes on, unless it moved before it was MAX_YOUTH old, or is silent until its copies expire.
 - A port can be used again MIN_REST after its connection has ended.
 - After FORGET_TIME no node has it as open, unless the only node that saw its end is out of reach.
 - A node that says that its connections are copied has each on another node.
@@ -20,11 +20,16 @@ import sys
 from dataclasses import dataclass, field
 from unittest import mock
 
-from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    ENDS_RECORDS,
+    RECORDS,
+    decode_flow,
+    extract_server_ends,
+)
 from keepalive_py.sessions.replication import peer, replicator
 from keepalive_py.sessions.replication.messages import Settings
 from keepalive_py.sessions.replication.pending import LINGER_TIME
-from lab.conntrack_model import CLOSE, ESTABLISHED, TIME_WAIT, Conntrack, now
+from lab.conntrack_model import CLOSE, ESTABLISHED, TIME_WAIT, TIMEOUTS, Conntrack, now
 
 CLIENT, VIP = bytes((198, 51, 100, 7)), bytes((192, 0, 2, 10))
 CLIENTS, DISTURBANCES = 24, 8
@@ -110,6 +115,7 @@ class Connection:
     ended: float = 0.0
     may_be_lost: bool = False
     may_be_left: bool = False
+    pause: float = 0.0  # at most, between its packets
 
 
 class Node:
@@ -137,7 +143,7 @@ class World:
         members = tuple(f"10.3.0.{number + 1}" for number in range(self.chance.choice((2, 3, 3, 4))))
         self.nodes = [Node(number, members) for number in range(len(members))]
         self.listeners, self.connections, self.tasks = {}, {}, []
-        self.cut_off, self.salt, self.story, self.calm_since = "", 0, [], 0.0
+        self.cut_off, self.salt, self.story, self.calm_since, self.died_at = "", 0, [], 0.0, 0.0
 
     # ------------------------------------------------------------ the network
 
@@ -194,7 +200,7 @@ class World:
             await asyncio.sleep(delay)
         else:
             raise Violation(f"a leftover on {self.node_of(ends).address} blocks {connection}")
-        pause = chance.choice((0.1, 0.3, 2, 10, 60))
+        pause = connection.pause = chance.choice((0.1, 0.3, 2, 10, 60))
         for _ in range(chance.choice((0, 1, 3, 10))):
             await asyncio.sleep(chance.uniform(0, pause))
             await self.send(connection, ends)
@@ -212,7 +218,7 @@ class World:
             await self.send(connection, second, "FIN")
 
     def shake_hands(self, connection, ends, chance):
-        """Return the ends of the answers; None if they go to a node that does not expect them."""
+        """Return the ends of the answers; None if they go elsewhere, or the entry is another node's."""
         node = self.node_of(ends)
         if (entry := node.kernel.lookup(ends)) and entry.state in (TIME_WAIT, CLOSE):
             node.kernel.destroy(entry)
@@ -223,7 +229,7 @@ class World:
                 break
         record = entry.record if (entry := node.kernel.lookup(ends)) else record
         (answers,) = extract_server_ends([record])
-        if self.node_of(answers) is not node:
+        if self.node_of(answers) is not node or decode_flow(record).local != node.local:
             node.kernel.reopened.append(answers)
             return None
         connection.translation, connection.began = record[:-1], now()
@@ -281,7 +287,10 @@ class World:
         await self.come_back(node)
 
     def fall_silent(self, node):
-        self.cut_off = node.address
+        """Nobody renews the copies of a dead node's connection before its next packet."""
+        for each in self.connections.values():
+            each.may_be_lost |= each.began < self.died_at and each.pause > TIMEOUTS.copy / 3
+        self.cut_off, self.died_at = node.address, now()
         self.note_loss_of_events(LINGER_TIME + MAX_YOUTH)
         self.move(node, clients=False, answers=False)
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import select
 import socket
 import time
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.config.blocks.session_replication import PORT
+from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
@@ -277,3 +279,46 @@ def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pai
     second.start()
     equal(lambda: held(second), [reused, lasting], within=TIMEOUT, what="the copies")
     eventually(lambda: ended not in held(first), within=TIMEOUT, what="the copy that came back")
+
+
+@pytest.mark.parametrize("state", ["ESTABLISHED", "FIN_WAIT", "CLOSE_WAIT", "LAST_ACK"])
+@pytest.mark.parametrize("own", ["10.200.1.1", "10.200.2.1"])
+def test_a_syn_passes_a_leftover_only_if_it_has_this_nodes_local_address(pair, state, own):
+    node, outside = pair[0], pair[1].namespace
+    settings = replace(
+        node.settings, local_addresses=(socket.inet_aton(own),), local_ranges=("10.200.0.0/16", own)
+    )
+    with contextlib.closing(NamedTable(rules.NAME, str(node.namespace.path))) as kernel:
+        kernel.keep(rules.table(settings))
+    node.namespace.sysctl("net.ipv4.ip_forward", 1)
+    node.namespace.ip(f"route add default via {SECOND}")
+    node.namespace.output(
+        ["nft", "add table ip t; add chain ip t c { type nat hook prerouting priority 0; }"]
+    )
+    outside.ip(
+        "addr add 10.1.0.2/32 dev peer", "addr add 10.3.0.2/32 dev peer", f"route add default via {FIRST}"
+    )
+    node.add(records(1, state))
+    with (
+        outside.call(socket.socket) as client,
+        outside.call(socket.socket, type=socket.SOCK_RAW, proto=socket.IPPROTO_TCP) as server,
+    ):
+        server.bind(("10.3.0.2", 0))
+        client.bind(("10.1.0.2", 1024))
+        client.setblocking(False)
+        client.connect_ex(("192.0.2.10", 80))
+        reported = eventually(node.table.read_reopened, within=TIMEOUT, what="the report of the SYN")
+        assert set(reported) == set(extract_server_ends([records(1, state)]))
+        has_arrived = bool(select.select([server], [], [], 0.2)[0])
+    assert has_arrived == (socket.inet_aton(own) == LOCAL)
+
+
+def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pair):
+    """The flow moved after its first datagram, while the buddy had no daemon."""
+    node, buddy = pair
+    lasting = RECORDS[4].pack(*Flow(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80), 0)
+    node.add(lasting)
+    young = "conntrack -I -p udp -s 10.1.0.2 -d 192.0.2.10 --sport 1024 --dport 80 -t 300 --dst-nat 10.3.0.9"
+    buddy.namespace.output(young.split())
+    connect(pair)
+    assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]

@@ -9,6 +9,7 @@ Standard: linux/netfilter/nf_tables.h.
 from __future__ import annotations
 
 import struct
+from collections.abc import Mapping
 from functools import cache, lru_cache
 from ipaddress import IPv4Network, IPv6Network
 from typing import Final, NamedTuple
@@ -156,8 +157,16 @@ def tcp_flags(value: int, among: int, *, equal: bool = True) -> bytes:
 
 
 def goes_to(prefix: IPv4Network | IPv6Network) -> bytes:
+    return _within(DESTINATION, prefix)
+
+
+def comes_from(prefix: IPv4Network | IPv6Network) -> bytes:
+    return _within(SOURCE, prefix)
+
+
+def _within(address: Mapping[Family, Field], prefix: IPv4Network | IPv6Network) -> bytes:
     family, network = family_of(prefix.network_address), prefix.network_address.packed
-    return only(family) + load(DESTINATION[family]) + mask(prefix.netmask.packed) + compare(network)
+    return only(family) + load(address[family]) + mask(prefix.netmask.packed) + compare(network)
 
 
 def is_in(name: str) -> bytes:

@@ -86,7 +86,8 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
     """Return what to do with connections of another node whose ends are taken here, by the entries `held`.
 
     A connection that has just been opened replaces any other. An older one replaces only those that are
-    closing: of two open ones, nobody knows which is left over."""
+    closing, and flows of UDP that never lasted, which `held` lacks: of two open ones, nobody knows which is
+    left over."""
     by_ends = dict(zip([*extract_ends(held), *extract_server_ends(held)], [*held, *held], strict=True))
     changes = Changes()
     for record, *ends in zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True):
@@ -97,7 +98,7 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
         if same and is_open(same):
             if not timeouts.is_used(same, held[same]):
                 changes.prolong.append(record)
-        elif are_new or (rivals and not any(map(is_open, rivals))):
+        elif are_new or ((rivals or record[0] == Protocol.UDP) and not any(map(is_open, rivals))):
             changes.delete += ends
             changes.create.append(record)
         else:

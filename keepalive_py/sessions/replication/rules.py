@@ -6,12 +6,13 @@
   before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
   taken where they have the server's ends.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
-  The SYN is reported too, because it fails if the answer goes to another node.
+  The SYN is reported too, and dropped if the entry has another node's local address: no node would see the
+  whole handshake, so none would copy the connection. We delete that entry, and the next SYN makes a new one.
 - A packet that belongs to no known connection is dropped for WAIT_TIME and reported, so that we can fetch the
   connection from another node. If nobody knows it, later packets pass, and the sender gets a RST as usual.
   They are known by their sequence number, since the next connection with the same ports needs asking, too.
 
-Only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
+Otherwise only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
 """
 
 from __future__ import annotations
@@ -65,8 +66,12 @@ def table(settings: Settings) -> Objects:
             _flags(0, SYN | RST) + ACCEPT,
             is_reply + ACCEPT,
             *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events),
-            *_known(_flags(SYN, SYN), rule.set_number(rule.EVENTS, PROTOINFO | DESTROY)),
-            *_known(_flags(SYN, SYN), LIMIT + rule.log_to(SYN_GROUP)),
+            *_known(_flags(SYN, SYN), rule.jump("reopened")),
+        ],
+        "reopened": [
+            rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
+            LIMIT + rule.log_to(SYN_GROUP),
+            *_drop_guests(settings),
         ],
         "prerouting": [
             rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
@@ -103,6 +108,15 @@ def _virtual(match: bytes, action: bytes) -> list[bytes]:
 
 def _known(match: bytes, action: bytes) -> list[bytes]:
     return _virtual(match + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED), action)
+
+
+def _drop_guests(settings: Settings) -> list[bytes]:
+    own = list(map(ip_network, settings.local_addresses))
+    shared = set(map(ip_network, settings.local_ranges)).difference(own) if own else ()
+    return [
+        *(rule.comes_from(each) + ACCEPT for each in own),
+        *(rule.comes_from(each) + rule.DROP for each in sorted(shared, key=str)),
+    ]
 
 
 def _add_services(built: Objects, family: Family, settings: Settings) -> list[bytes]:

@@ -1,13 +1,17 @@
 """Replication keeps its laws in generated histories, which notice when one of its rules is taken away."""
 
+from collections import Counter
 from unittest import mock
 
 import pytest
-from lab.replication_simulation import Violation, simulate
+from lab.conntrack_model import ESTABLISHED, Conntrack
+from lab.replication_simulation import CLIENT, VIP, Violation, simulate
 
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_server_ends
 from keepalive_py.sessions.replication import holdings, replicator
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import Kind
+from keepalive_py.sessions.replication.pending import PendingChanges
 from keepalive_py.sessions.replication.replicator import Replicator
 
 
@@ -31,7 +35,6 @@ MISTAKES = {
     "only the buddy learns of an end": (Replicator, "_send_to_all", tell_only_the_buddy_of_ends),
     "no member learns of a reset": (Replicator, "_end_everywhere", lambda *_: None),
     "a member that was away learns nothing": (Replicator, "_note_missed", lambda _: None),
-    "a late report ends the next connection": (Keeper, "end", Keeper.forget),
     "a leftover keeps its port": (holdings, "merge", keep_older_connections),
     "all members but the buddy get copies": (replicator, "keeps_copies", lambda _, is_buddy: not is_buddy),
 }
@@ -45,3 +48,19 @@ def test_a_mistake_is_found(mistake):
 
     with mock.patch.object(*MISTAKES[mistake]), pytest.raises(Violation):
         simulate_some()
+
+
+@pytest.mark.parametrize("has_local_addresses", [True, False])
+@pytest.mark.parametrize("is_in_use", [True, False])
+async def test_a_late_report_of_an_end_spares_the_next_connection(has_local_addresses, is_in_use):
+    local = bytes((10, 200, 1, 1)) if has_local_addresses else CLIENT
+    record = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, local, 2000, bytes((10, 3, 0, 11)), 80, ESTABLISHED)
+    kernel, pending = Conntrack(), PendingChanges(0.25)
+    if is_in_use:
+        kernel.open(record[:-1])
+    else:
+        kernel.create(4, record)
+    if not has_local_addresses:
+        pending.update((await kernel.read_events(()))[0], 0.0)
+    Keeper(kernel, pending, Counter(), {local} - {CLIENT}).end(4, *extract_server_ends([record]))
+    assert bool(kernel.all()) == is_in_use
