@@ -1,10 +1,14 @@
 """Access lists with IPVS."""
 
+import socket
+import struct
+
 import pytest
 from lab.access_cases import *  # noqa: F403
-from lab.access_cases import ALLOW, NUMBERS, attempt, group
+from lab.access_cases import ALLOW, NUMBERS, attempt, checks_every_packet, group, settle
 from lab.chain import VIP, Chain, service
 
+from keepalive_py.kernel.codecs.nft_expressions import ACK
 from keepalive_py.lab.waiting import eventually
 
 
@@ -15,15 +19,29 @@ def chain(tmp_path):
     built.close()
 
 
+def scheduled(chain):
+    rows = chain.node.output(["ipvsadm", "-Lnc"]).splitlines()[2:]
+    return {row.split()[3].partition(":")[0] for row in rows}
+
+
 @pytest.mark.parametrize("method", ["DR", "TUN"])
 def test_barred_clients_are_not_scheduled(chain, method):
     clients = chain.add_clients(4, NUMBERS)
     chain.run(group("allow", clients[-1]), service(4, 80, ALLOW, method=method, to_port=80))
+    settle(chain)
     for client in clients:
         attempt(chain, client, VIP[4], 80)
+    assert eventually(lambda: scheduled(chain), within=20, what="a connection") == {clients[-1]}
 
-    def scheduled():
-        rows = chain.node.output(["ipvsadm", "-Lnc"]).splitlines()[2:]
-        return {row.split()[3].partition(":")[0] for row in rows}
 
-    assert eventually(scheduled, within=20, what="a connection") == {clients[-1]}
+def test_sloppy_tcp_takes_over_no_connection_of_a_barred_client(chain):
+    clients = chain.add_clients(4, [16, 17])
+    chain.run(group("allow", clients[-1]), service(4, 80, ALLOW, method="DR", to_port=80))
+    settle(chain)
+    chain.node.sysctl("net.ipv4.vs.sloppy_tcp", 1)
+    eventually(lambda: checks_every_packet(chain), within=20, what="the rules for every packet")
+    for client in clients:
+        with chain.client.call(socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+            raw.bind((client, 0))
+            raw.sendto(struct.pack(">HHIIBBHI", 5000, 80, 1, 1, 5 << 4, ACK, 1000, 0), (VIP[4], 0))
+    assert eventually(lambda: scheduled(chain), within=20, what="a connection") == {clients[-1]}

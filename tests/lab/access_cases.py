@@ -9,8 +9,9 @@ import time
 
 import pytest
 
+from keepalive_py.dataplane.access.rules import CLIENT_SETS, PASS_WITHOUT_SYN
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import PREROUTING, Hook
+from keepalive_py.kernel.codecs.nft_objects import PREROUTING, Hook, digest
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Family, Protocol
@@ -57,6 +58,17 @@ def expect(chain, admitted, address, port=80, protocol="TCP"):
         each.close()
 
 
+def checks_every_packet(chain):
+    with contextlib.closing(NamedTable("keepalive_py_access", str(chain.node.path))) as table:
+        chains = table.listing(without_elements=CLIENT_SETS).chains
+    return "before_proxy" not in chains and digest(PASS_WITHOUT_SYN) not in chains.get("before_ipvs", ())
+
+
+def settle(chain):
+    """Wait until only packets that can open a connection are looked up."""
+    eventually(lambda: not checks_every_packet(chain), within=30, what="the usual rules")
+
+
 def drawn(generator):
     """Return lines of both families, which may overlap, and the clients in them."""
     lines, members = [], set()
@@ -79,9 +91,11 @@ def test_lists_admit_and_bar_clients_of_both_families(chain):
         service(4, 80, ALLOW, DENY), service(6, 80, ALLOW, DENY, method="NAT"),
         service(4, 53, DENY, protocol="UDP", method="NAT"), service(6, 53, ALLOW, protocol="UDP"),
     ]  # fmt: skip
-    for _ in range(2):
+    for is_first in (True, False):
         (allow, allowed), (deny, denied) = drawn(generator), drawn(generator)
         chain.run(group("allow", *allow), *blocks, group("deny", *deny))
+        if is_first:
+            settle(chain)
         expect(chain, allowed - denied, VIP[4])
         expect(chain, allowed - denied, VIP[6])
         expect(chain, set(NUMBERS) - denied, VIP[4], 53, "UDP")
@@ -106,6 +120,7 @@ def test_groups_marks_all_ports_and_the_syn_proxy(chain):
         service(4, 0, DENY, "persistence_timeout 9", head=f"{VIP2[4]} 0"), service(head=f"{VIP2[4]} 80"),
         service(4, 83, ALLOW, "syn_proxy"),
     )  # fmt: skip
+    settle(chain)
     for port in (82, 83, 90):
         expect(chain, range(16, 20), VIP[4], port)
     expect(chain, (), VIP2[4], PORT)
@@ -117,6 +132,9 @@ def test_a_reload_cuts_off_a_client_and_the_doctor_names_the_list(chain):
     chain.run(group("deny", "10.9.0.1"), service(4, 80, DENY))
     barred, kept = (chain.connect(source=(each, 0)) for each in (CLIENT[4], other))
     assert all(map(ask, (barred, kept)))
+    settle(chain)
+    chain.run(group("deny", "10.9.0.0/24"), service(4, 80, DENY))  # bars nobody who is connected
+    settle(chain)
     chain.run(group("deny", "10.1.0.0/29"), service(4, 80, DENY))
     barred.send(b"?")
     assert ask(kept)
@@ -125,6 +143,8 @@ def test_a_reload_cuts_off_a_client_and_the_doctor_names_the_list(chain):
     output = str(output)
     assert "deny_address_group bad has 10.1.0.0-10.1.0.7" in output, output
     assert "not translated" not in output, output
+    assert checks_every_packet(chain)
+    assert not select.select([barred], [], [], 0)[0]
 
 
 @contextlib.contextmanager
@@ -164,6 +184,7 @@ def test_a_barred_client_never_gets_a_connection(chain):
     with trying(chain) as connected:
         for blocks in (denying, allowing, (service(4, 81),), denying):
             chain.run(*blocks)
+        settle(chain)
         for _ in range(3):
             firewall.flush_ruleset(chain.node)
             eventually(is_served, within=20, what=chain.daemon.tail)

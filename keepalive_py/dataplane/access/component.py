@@ -12,11 +12,14 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
 from keepalive_py.dataplane.access import rules
+from keepalive_py.dataplane.access.connections import BarredConnections
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.access.table import TABLE, AccessTables
+from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -30,6 +33,7 @@ T = TypeVar("T")
 
 CHECK_INTERVAL: Final = 0.5  # s between two looks for changes by other programs
 RETRY_INTERVAL: Final = 5.0  # s after the kernel has refused the lists
+SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
 NOT_IN_DPVS: Final = "the daemon cannot give access lists to DPVS"
 
 
@@ -43,6 +47,10 @@ class AccessLists(Component):
         writer.withheld = self._withheld
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
+        self._lists = Objects()
+        self._barred: BarredConnections | None = None
+        self._every_packet = True  # is looked up, not only those that can open a connection
+        self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
         self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
         self._task: asyncio.Task[None] | None = None
@@ -101,12 +109,15 @@ class AccessLists(Component):
 
     async def _keep(self) -> None:
         while True:
-            await asyncio.sleep(RETRY_INTERVAL if self._error else CHECK_INTERVAL)
             with log.guard(self.name):
                 if self._error or self._tables is None:
+                    await asyncio.sleep(RETRY_INTERVAL)
                     await self._update(self._write)
                 else:
+                    if self._dataplane == IPVS and self._every_packet:
+                        self._ipvs_timeout = (await self._writer.dataplane.timeouts()).tcp
                     await self._update(self._repair)
+            await asyncio.sleep(CHECK_INTERVAL)
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
         error = self._error
@@ -133,6 +144,26 @@ class AccessLists(Component):
     def _repair(self, is_changing: bool) -> None:
         assert self._tables is not None
         self._tables.repair()
+        if (every_packet := self._needs_every_packet()) != self._every_packet:
+            self._every_packet = every_packet
+            self._write_lists()
+
+    def _needs_every_packet(self) -> bool:
+        """Without an owner, a flush can let barred clients in at any time."""
+        barred = self._barred
+        if barred is None or self._tables is None or not self._tables.is_owned:
+            return True
+
+        def look() -> bool:
+            if self._dataplane == IPVS and read_sysctl(SLOPPY_TCP) not in ("0", ""):
+                return True
+            barred.search(self._ipvs_timeout)
+            return barred.may_exist
+
+        try:
+            return run_in(self._policies.config.global_defs.net_namespace_ipvs, look)
+        except (KeepaliveError, OSError):
+            return True
 
     def _write(self, is_changing: bool) -> None:
         config, guarded, in_ipvs = self._policies.config, self._policies.guarded, self._dataplane == IPVS
@@ -145,8 +176,20 @@ class AccessLists(Component):
         for key in self._tables.services() if is_changing else ():
             policies.setdefault(key, rules.CLOSED)
         self._clients = rules.ClientSets(config, self._clients)
-        hooks = rules.hooks(in_ipvs=in_ipvs, has_syn_proxy=any(vs.syn_proxy for vs, _ in guarded))
-        self._tables.write(rules.table(policies, self._clients, hooks))
+        lists = rules.table(policies, self._clients)
+        if lists != self._lists or self._error:
+            self._lists, self._every_packet = lists, True
+            self._barred = BarredConnections(policies, self._clients)
+        self._write_lists()
+
+    def _write_lists(self) -> None:
+        assert self._tables is not None
+        entrances = rules.entrances(
+            in_ipvs=self._dataplane == IPVS,
+            has_syn_proxy=any(vs.syn_proxy for vs, _ in self._policies.guarded),
+            every_packet=self._every_packet,
+        )
+        self._tables.write(rules.hooked(self._lists, entrances))
 
     def _find_problems(self) -> Iterator[Problem]:
         what = "the service is not served, because its access list cannot be installed"

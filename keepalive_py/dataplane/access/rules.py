@@ -12,14 +12,18 @@ one more puts it in the place of another. Single addresses have a hash table, wh
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from bisect import bisect
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.access_lists import AccessList
 from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import OPEN, Policy
+from keepalive_py.dataplane.session_rules import syn_proxy
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_frame import (
     BALANCE_PRIORITY,
     IS_REQUEST,
@@ -31,23 +35,35 @@ from keepalive_py.kernel.codecs.nft_frame import (
 )
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Elements, Hook, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
-from keepalive_py.net import Family
+from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 CLIENT_SETS: Final = ("clients", "ranges")  # the beginnings of their names
 GUARDED, REFUSED = "guarded_", "refused_"  # before the name of a kind
 CLOSED: Final = Policy(fault="the service leaves")
-# By the name of the chain. Each sees the packets as its dataplane does: with the operator's marks and NAT.
-BEFORE_IPVS: Final = {"before_ipvs": Hook("filter", objects.INPUT, 90)}
-BEFORE_NAT: Final = {"before_nat": Hook("filter", objects.PREROUTING, -101)}
-BEFORE_BALANCE: Final = {"before_balance": Hook("nat", objects.PREROUTING, BALANCE_PRIORITY - 1)}
+# Each sees the packets as its dataplane does: with the operator's marks and NAT.
+BEFORE_IPVS: Final = Hook("filter", objects.INPUT, 90)
+BEFORE_NAT: Final = Hook("filter", objects.PREROUTING, -101)
+# A chain of NAT gets only the first packet of a connection.
+BEFORE_PROXY: Final = Hook("nat", objects.PREROUTING, syn_proxy.BEFORE_NAT - 1)
+BEFORE_BALANCE: Final = Hook("nat", objects.PREROUTING, BALANCE_PRIORITY - 1)
+PASS_WITHOUT_SYN: Final = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(0, rule.SYN) + rule.ACCEPT
+PASS_TRACKED: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT
+PASS_UNPROXIED: Final = rule.has_number(rule.CONNECTION_MARK, PROXIED, equal=False) + rule.ACCEPT
 
 
-def hooks(*, in_ipvs: bool, has_syn_proxy: bool) -> dict[str, Hook]:
-    """The SYN proxy answers before IPVS is reached."""
-    if in_ipvs:
-        return BEFORE_IPVS | BEFORE_NAT if has_syn_proxy else BEFORE_IPVS
-    return BEFORE_NAT | BEFORE_BALANCE
+def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict[str, Chain]:
+    """Return the base chains. Without `every_packet`, they pass what cannot open a connection. The SYN proxy
+    answers before either dataplane is reached."""
+    if not in_ipvs:
+        chains = {"before_balance": Chain((), BEFORE_BALANCE)}
+        if every_packet:
+            return chains | {"before_nat": Chain((), BEFORE_NAT)}
+        return chains | {"before_proxy": Chain((PASS_UNPROXIED,), BEFORE_PROXY)}
+    chains = {"before_ipvs": Chain(() if every_packet else (PASS_WITHOUT_SYN,), BEFORE_IPVS)}
+    if has_syn_proxy:
+        chains["before_nat"] = Chain(() if every_packet else (PASS_TRACKED,), BEFORE_NAT)
+    return chains
 
 
 class ClientSets:
@@ -65,6 +81,22 @@ class ClientSets:
             found = self._lists[allows][name]
             self._made[key] = found, _client_sets(found, family)
         return self._made[key][1]
+
+    def barring(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
+        """Return a test of a packed address, with the result of the policy's rules."""
+        is_denied = _member_test(
+            Objects() if policy.deny is None else self.of(policy.deny, family, allows=False)
+        )
+        if policy.allow is None:
+            return (lambda client: True) if policy.fault else is_denied
+        is_allowed = _member_test(self.of(policy.allow, family, allows=True))
+        return lambda client: is_denied(client) or not is_allowed(client)
+
+
+def _member_test(sets: Objects) -> Callable[[bytes], bool]:
+    by_flags = {each.flags: sets.elements[name] for name, each in sets.sets.items()}
+    single, bounds = by_flags.get(0, {}), list(by_flags.get(objects.SET_INTERVAL, ()))
+    return lambda client: client in single or bisect(bounds, client) % 2 == 1
 
 
 def _client_sets(found: AccessList, family: Family) -> Objects:
@@ -105,8 +137,8 @@ def _digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()[:16]
 
 
-def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets, at: Mapping[str, Hook]) -> Objects:
-    """Return the table for all services; it is empty if none has a list."""
+def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects:
+    """Return the table for all services, without base chains; it is empty if none has a list."""
     built = Objects()
     chains: dict[tuple[Kind, Policy], str] = {}
     whole = {k.endpoint.address for k, p in policies.items() if p != OPEN and k.endpoint and not has_port(k)}
@@ -119,15 +151,25 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets, at: Mappin
                 chains[kind, policy] = f"lists_{kind.name}_{_digest(b''.join(rules))}"
                 built.chains[chains[kind, policy]] = Chain(rules)
             built.elements.setdefault(GUARDED + kind.name, {})[kind.encode(key)] = (chains[kind, policy], "")
-    kinds = [kind for kind in KINDS.values() if GUARDED + kind.name in built.elements]
-    for kind in kinds:
+    for kind in _kinds(built):
         built.sets[GUARDED + kind.name] = Set(kind.in_packet, has_verdicts=True)
         built.sets[REFUSED + kind.name] = Set(kind.in_packet, flags=objects.SET_DYNAMIC)
         count = rule.only(kind.family, kind.protocol) + rule.load(*kind.in_packet)
         built.chains[f"refuse_{kind.name}"] = Chain((count + rule.count_in(REFUSED + kind.name), rule.DROP))
-    for name, hook in at.items() if kinds else ():
-        built.chains[name] = Chain(tuple(each for kind in kinds for each in _dispatch(kind, hook)), hook)
     return built
+
+
+def hooked(lists: Objects, at: Mapping[str, Chain]) -> Objects:
+    """Return the result of `table` with the `entrances`."""
+    kinds, chains = _kinds(lists), dict(lists.chains)
+    for name, (first, hook) in at.items() if kinds else ():
+        assert hook is not None
+        chains[name] = Chain((*first, *(each for kind in kinds for each in _dispatch(kind, hook))), hook)
+    return replace(lists, chains=chains)
+
+
+def _kinds(lists: Objects) -> list[Kind]:
+    return [kind for kind in KINDS.values() if GUARDED + kind.name in lists.elements]
 
 
 def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:

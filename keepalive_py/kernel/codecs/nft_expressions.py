@@ -268,8 +268,8 @@ def toggle_tcp_flags(flags: int) -> bytes:
     return load(word) + mask(b"\xff\xff", bytes([flags, 0])) + _write_payload(word)
 
 
-def has_number(field: Field, value: int) -> bytes:
-    return load(field) + compare(struct.pack("=I", value))
+def has_number(field: Field, value: int, *, equal: bool = True) -> bytes:
+    return load(field) + compare(struct.pack("=I", value), equal=equal)
 
 
 def set_number(field: Field, value: int) -> bytes:

@@ -1,0 +1,73 @@
+"""Whether a barred client still has a connection from before its ban. The calls block."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache
+from itertools import islice
+from typing import Final
+
+from keepalive_py.dataplane.access.policy import OPEN, Policy
+from keepalive_py.dataplane.access.rules import ClientSets
+from keepalive_py.kernel.codecs import conntrack
+from keepalive_py.kernel.codecs.nftables import LENGTH
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Family
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.sessions import kernel, proc
+from keepalive_py.sessions.model import Session
+
+MAX_LINES: Final = 50_000  # of IPVS's list, whose cost grows with the square of its length
+MIN_PAUSE: Final = 5.0  # s between two searches
+PAUSE: Final = 100  # times the processor time of a search
+
+
+class BarredConnections:
+    """Made when the lists change. No new such connection can begin, so once there is none the search ends."""
+
+    def __init__(self, policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> None:
+        self.may_exist = True
+        self._policies, self._clients = policies, clients
+        self._began = self._due = time.monotonic()
+
+    def search(self, ipvs_timeout: int | None) -> None:
+        """Update `may_exist`, unless the last search was recent. `ipvs_timeout` is that of TCP, or None with
+        the nftables dataplane. Raises KeepaliveError, OSError."""
+        if not self.may_exist or time.monotonic() < self._due:
+            return
+        began = time.thread_time()
+        try:
+            self.may_exist = self._in_conntrack() if ipvs_timeout is None else self._in_ipvs(ipvs_timeout)
+        finally:
+            self._due = time.monotonic() + max(MIN_PAUSE, PAUSE * (time.thread_time() - began))
+
+    def _in_conntrack(self) -> bool:
+        flows = (conntrack.decode(view, 0) for view in kernel.entries(only_translated=True))
+        return self._has_barred(filter(None, flows))
+
+    def _in_ipvs(self, timeout: int) -> bool:
+        with (thread_net() / kernel.CONNECTIONS).open() as file:
+            lines = list(islice(file, MAX_LINES))
+        if len(lines) < MAX_LINES:
+            return self._has_barred(proc.parse(lines))
+        # A connection expires without its client's packets. Its server's can put that off, until it gives up.
+        return time.monotonic() - self._began < 2 * timeout
+
+    def _has_barred(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
+        by_end: dict[tuple[int | None, bytes, int], Policy] = {}
+        # A connection does not tell the mark of its packets, so it may be of any service with one.
+        by_mark = {family: set[Policy]() for family in Family}
+        for key, policy in self._policies.items():
+            if key.endpoint is not None:
+                by_end[key.protocol, key.endpoint.address.packed, key.endpoint.port] = policy
+            elif policy != OPEN:
+                by_mark[key.family].add(policy)
+        test_of: Callable[[Policy, Family], Callable[[bytes], bool]] = cache(self._clients.barring)
+        for each in connections:
+            family = Family.INET if len(each.client) == LENGTH[Family.INET] else Family.INET6
+            whole = by_end.get((each.protocol, each.virtual, 0), OPEN)
+            own = by_end.get((each.protocol, each.virtual, each.virtual_port), whole)
+            if any(test_of(policy, family)(each.client) for policy in (own, *by_mark[family])):
+                return True
+        return False
