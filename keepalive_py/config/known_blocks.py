@@ -79,7 +79,7 @@ class BlockFinder:
         start = line.span.line - 1
         for block in self._known.by_head.get(lines[start], ()):
             text = block.text
-            if text.digest == hash("\n".join(lines[start : start + text.length])) and self._is_defined(text):
+            if text.digest == hash(tuple(lines[start : start + text.length])) and self._is_defined(text):
                 return block
         return None
 
@@ -93,8 +93,8 @@ class BlockFinder:
         return self._compared[2]
 
     def skip(self, text: BlockText, line: LogicalLine, opening: LogicalLine) -> None:
-        """Skip the lines between the opening brace and the last line of the block."""
-        count = line.span.line + text.length - 2 - opening.span.line
+        """Skip the lines after the opening brace, to the end of the block."""
+        count = line.span.line + text.length - 1 - opening.span.line
         self._reader.skip_lines(count)
 
     def remember(
@@ -118,7 +118,9 @@ class BlockFinder:
         definitions = self._reader.definitions if "$" in text else None
         if _is_variable(text) or (definitions is not None and self._uses_variable(definitions)):
             return
-        self.texts[id(draft)] = BlockText(lines[start], end - start, hash(text), definitions)
+        self.texts[id(draft)] = BlockText(
+            lines[start], end - start, hash(tuple(lines[start:end])), definitions
+        )
 
     def _uses_variable(self, definitions: Definitions) -> bool:
         if self._checked[0] is not definitions:

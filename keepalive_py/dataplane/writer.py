@@ -71,6 +71,9 @@ class TableMirror:
     def compare(self, present: Table, *, repairing: bool) -> list[Step]:
         """Continue from a table that was read, and return what others changed in our part of it. Changes that
         are not to be repaired are left out of the mirror."""
+        if repairing and present == self.entries:  # the usual case, which is found without hashing a key
+            self.entries, self.missing = present, frozenset()
+            return []
         written, found = self.owned_part(self.entries), self.owned_part(present)
         self.missing = frozenset() if repairing else frozenset(written.keys() - found.keys())
         self.entries = present if repairing else {**present, **written}

@@ -123,11 +123,11 @@ class Parser:
             servers.remember(draft, line, self.lines.last_brace)
 
     def _skip_known(self, finder: BlockFinder, known: KnownBlock, line: LogicalLine) -> None:
-        """Skip the text of a block between its braces."""
-        opening = self.lines.next()
+        """Skip the text of a block after its first line."""
+        opening = self.lines.peek()
         assert opening is not None
         finder.skip(known.text, line, opening)
-        self.lines.next()
+        self.lines.skip_braces()
 
     def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
         """Return the value after the keyword of a block. Skip the block if it is invalid (UNSET)."""
