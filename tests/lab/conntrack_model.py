@@ -1,11 +1,12 @@
 """What session replication sees of conntrack and of its own rules, for TCP. It stands for ConnectionTable."""
 
 import asyncio
+import math
 from dataclasses import dataclass
 
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, extract_server_ends
-from keepalive_py.sessions.replication.holdings import CLOSING_STATES, Timeouts
+from keepalive_py.sessions.replication.holdings import CLOSED_STATES, CLOSING_STATES, Timeouts
 from keepalive_py.sessions.replication.messages import decode_ends, decode_records
 from keepalive_py.sessions.replication.pending import Events
 
@@ -125,7 +126,13 @@ class Conntrack:
         yield used, [record for record in entries if record not in used]
 
     async def read_closed(self, virtual, limit):
-        return _with_time_left(entry for entry in self.all() if entry.state in CLOSING_STATES)
+        return {
+            entry.record: TIMEOUTS.idle_time(entry.record, int(entry.expires_at - now()))
+            if entry.state in CLOSED_STATES or True in entry.fins
+            else math.inf
+            for entry in self.all()
+            if entry.state in CLOSING_STATES
+        }
 
     def find(self, size, ends):
         return _with_time_left(filter(None, map(self.lookup, decode_ends(size, ends))))

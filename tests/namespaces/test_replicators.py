@@ -322,3 +322,21 @@ def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pa
     buddy.namespace.output(young.split())
     connect(pair)
     assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]
+
+
+@pytest.mark.parametrize("first", ["server", "client"])
+def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first):
+    """A node that forwards one direction sees only one FIN. Its next daemon has to find that end."""
+    node = pair[0]
+    node.namespace.ip("link set lo up", "addr add 192.0.2.10/32 dev lo", "addr add 10.3.0.2/32 dev lo")
+    nat = "type nat hook output priority 0; ip daddr 192.0.2.10 dnat to 10.3.0.2"
+    node.namespace.output(["nft", f"add table ip t; add chain ip t c {{ {nat}; }}"])
+    with (
+        node.namespace.call(socket.create_server, ("10.3.0.2", 80)) as listener,
+        node.namespace.call(socket.create_connection, ("192.0.2.10", 80)) as client,
+        listener.accept()[0] as server,
+    ):
+        (server if first == "server" else client).shutdown(socket.SHUT_WR)
+        assert (client if first == "server" else server).recv(1) == b""
+        (age,) = node.namespace.run(node.table.read_closed({VIP}, 10)).values()
+    assert (age < TIMEOUT) == (first == "server")

@@ -14,7 +14,7 @@ import struct
 from typing import NamedTuple
 
 from keepalive_py.errors import WireError
-from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, netfilter_message
+from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, attributes, netfilter_message
 from keepalive_py.net import Family, Protocol
 
 SUBSYSTEM = 1  # NFNL_SUBSYS_CTNETLINK
@@ -38,6 +38,7 @@ PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never 
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
 _STATUS, _PROTOINFO, _TIMEOUT = 3, 4, 7
+_TCP, _FLAGS_REPLY, _CLOSE_INIT = 1, 5, 0x04  # CTA_PROTOINFO_TCP, its attribute, IP_CT_TCP_FLAG_CLOSE_INIT
 
 # A nested tuple: nest, nest of addresses, source, destination, nest of the protocol, its
 # number, source port, destination port; twice, original and reply.
@@ -107,6 +108,13 @@ def decode_details(raw: memoryview | bytes, start: int, end: int) -> tuple[int, 
     """Return the status bits, the timeout (s) and the state (of TCP or SCTP, else 0) of the entry between
     `start` and `end`. Raises WireError."""
     return _decode_known_layout(raw, start, end - start) or _decode_attributes(raw, start, end)
+
+
+def has_server_closed_first(entry: memoryview) -> bool:
+    """Return whether the first FIN that an entry of TCP saw was the server's. Raises WireError."""
+    for kind in (_PROTOINFO, _TCP, _FLAGS_REPLY):
+        entry = attributes(entry).get(kind, entry[:0])
+    return bool(entry and entry[0] & _CLOSE_INIT)
 
 
 def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[int, int, int]:

@@ -108,11 +108,9 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
 
 def split_by_use(held: Entries, timeouts: Timeouts, age: float) -> tuple[list[Record], list[Record]]:
     """Take the entries of connections that are said to have ended `age` seconds ago. Return those to
-    delete, and those that had a packet since: the report was wrong, or the ports are in use again. A closed
-    entry stays, because it keeps the server's ends from being used too soon."""
+    delete, and those that had a packet since: the report was wrong, or the ports are in use again."""
     ended: list[Record] = []
     alive: list[Record] = []
     for record, left in held.items():
-        if record[-1] not in CLOSED_STATES:
-            (ended if timeouts.idle_time(record, left) >= age else alive).append(record)
+        (ended if timeouts.idle_time(record, left) >= age else alive).append(record)
     return ended, alive

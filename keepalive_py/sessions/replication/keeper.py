@@ -18,6 +18,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     select_destinations,
 )
 from keepalive_py.sessions.replication import holdings
+from keepalive_py.sessions.replication.holdings import CLOSED_STATES
 from keepalive_py.sessions.replication.messages import decode_ends, join_records
 from keepalive_py.sessions.replication.pending import QUIET_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
@@ -74,9 +75,13 @@ class Keeper:
         if self._pending.has_new:
             self._pending.drop(decode_ends(size, ends))
 
-    def forget_idle(self, size: int, ends: bytes, age: float) -> None:
-        """Like `forget`, for those that had no packet in the last `age` seconds."""
-        ended, alive = holdings.split_by_use(self.table.find(size, ends), self.table.timeouts, age)
+    def forget_idle(self, size: int, ends: bytes, age: float, spared: Container[int] = CLOSED_STATES) -> None:
+        """Like `forget`, for those that had no packet in the last `age` seconds. Entries in the states
+        `spared` stay: a closed one keeps the server's ends from being used too soon."""
+        held = {
+            record: left for record, left in self.table.find(size, ends).items() if record[-1] not in spared
+        }
+        ended, alive = holdings.split_by_use(held, self.table.timeouts, age)
         for _, body in join_records(extract_server_ends(ended)):
             self.forget(size, body)
         self.disputed += extract_server_ends(alive)

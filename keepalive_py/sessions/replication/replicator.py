@@ -20,7 +20,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
-from keepalive_py.sessions.replication.holdings import CLOSED_STATES, buddy_of, is_open, keeps_copies
+from keepalive_py.sessions.replication.holdings import CLOSING_STATES, buddy_of, is_open, keeps_copies
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
@@ -177,7 +177,7 @@ class Replicator:
 
     def _end_everywhere(self, size: int, ends: bytes, age: float) -> None:
         """This node may have them as open, too: it got them back, or conntrack has doubted their reset."""
-        self._keeper.forget_idle(size, ends, age)
+        self._keeper.forget_idle(size, ends, age, CLOSING_STATES)  # the client may still send
         for peer in self._peers:
             if peer.has_welcomed:
                 peer.send([encode(Kind.ENDED_BEFORE, size, TIME.pack(age) + ends)])
@@ -246,9 +246,8 @@ class Replicator:
         for size, body in join_records(closed):
             records = decode_records(size, body)
             for record, ends in zip(records, extract_server_ends(records), strict=True):
-                idle_time = self._table.timeouts.idle_time(record, closed[record])
-                if record[-1] in CLOSED_STATES and idle_time < math.inf:
-                    self._missed.add([ends], self._loop.time() - idle_time)
+                if closed[record] < math.inf:
+                    self._missed.add([ends], self._loop.time() - closed[record])
             self._send_to_all(encode_records(Kind.FIND, extract_ends(records)))
             await asyncio.sleep(PURGE_PAUSE)
 

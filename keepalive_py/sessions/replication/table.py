@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import os
 import socket
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
@@ -29,7 +30,13 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication import rules
-from keepalive_py.sessions.replication.holdings import CLOSING_STATES, ESTABLISHED, OPEN_STATES, Timeouts
+from keepalive_py.sessions.replication.holdings import (
+    CLOSED_STATES,
+    CLOSING_STATES,
+    ESTABLISHED,
+    OPEN_STATES,
+    Timeouts,
+)
 from keepalive_py.sessions.replication.pending import Events
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import read_setting
@@ -121,14 +128,15 @@ class ConnectionTable:
                 await asyncio.sleep(0)
         yield used, copies
 
-    async def read_closed(self, virtual: Container[bytes], limit: int) -> dict[Record, int]:
-        """Return the closing connections to these addresses that the kernel still has, with their timeouts.
-        Other tasks run in between. Raises KernelError."""
-        closed: dict[Record, int] = {}
+    async def read_closed(self, virtual: Container[bytes], limit: int) -> dict[Record, float]:
+        """Return the closing connections to these addresses that the kernel still has, each with the seconds
+        since its end; infinity if the server may go on. Other tasks run in between. Raises KernelError."""
+        closed: dict[Record, float] = {}
         for number, view in enumerate(sessions.entries(), 1):
             record, timeout = _decode(view, CLOSING_STATES)
             if record and len(closed) < limit and select_destinations([record], virtual):
-                closed[record] = timeout
+                has_ended = record[-1] in CLOSED_STATES or conntrack.has_server_closed_first(view)
+                closed[record] = self.timeouts.idle_time(record, timeout) if has_ended else math.inf
             if not number % ENTRY_BATCH_SIZE:
                 await asyncio.sleep(0)
         return closed
