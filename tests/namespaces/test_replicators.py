@@ -285,7 +285,7 @@ def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pai
 @pytest.mark.parametrize("own", ["10.200.1.1", "10.200.2.1"])
 def test_a_syn_passes_a_leftover_only_if_it_has_this_nodes_local_address(pair, state, own):
     node, outside = pair[0], pair[1].namespace
-    settings = replace(
+    node.settings = settings = replace(
         node.settings, local_addresses=(socket.inet_aton(own),), local_ranges=("10.200.0.0/16", own)
     )
     with contextlib.closing(NamedTable(rules.NAME, str(node.namespace.path))) as kernel:
@@ -309,8 +309,15 @@ def test_a_syn_passes_a_leftover_only_if_it_has_this_nodes_local_address(pair, s
         client.connect_ex(("192.0.2.10", 80))
         reported = eventually(node.table.read_reopened, within=TIMEOUT, what="the report of the SYN")
         assert set(reported) == set(extract_server_ends([records(1, state)]))
-        has_arrived = bool(select.select([server], [], [], 0.2)[0])
-    assert has_arrived == (socket.inet_aton(own) == LOCAL)
+        is_own = socket.inet_aton(own) == LOCAL
+        assert bool(select.select([server], [], [], 0.2)[0]) == is_own
+        if not is_own:
+            node.start()
+            eventually(
+                lambda: not node.namespace.call(node.table.find, 4, reported[0]),
+                within=TIMEOUT,
+                what="the end of the leftover at the next SYN",
+            )
 
 
 def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pair):

@@ -8,7 +8,7 @@ import contextlib
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -20,7 +20,13 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
-from keepalive_py.sessions.replication.holdings import CLOSING_STATES, buddy_of, is_open, keeps_copies
+from keepalive_py.sessions.replication.holdings import (
+    CLOSED_STATES,
+    CLOSING_STATES,
+    buddy_of,
+    is_open,
+    keeps_copies,
+)
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
@@ -143,7 +149,7 @@ class Replicator:
                 self._pending.share(self._missed.discard(events.opened))
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
-                self._forget_guests(self._table.read_reopened())
+                self._forget_guests(self._table.read_reopened(), spared=())
                 disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
                 self._copy_again(disputed)
                 is_complete = not has_overflowed
@@ -161,7 +167,7 @@ class Replicator:
         opened, closed, abandoned = self._pending.take(due)
         self.counters["ended"] += len(closed) + len(abandoned)
         self._send_to_all(encode_records(Kind.ENDED, closed))
-        self._forget_guests(closed)
+        self._forget_guests(closed, spared=CLOSED_STATES)
         for size, body in join_records(abandoned):
             self._end_everywhere(size, body, QUIET_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
@@ -199,12 +205,12 @@ class Replicator:
                 if keeps:
                     peer.send([*offsets, encode(Kind.COPY, size, body)])
 
-    def _forget_guests(self, ends: Sequence[Ends]) -> None:
+    def _forget_guests(self, ends: Sequence[Ends], spared: Container[int]) -> None:
         """Delete those that are idle and have another node's local address. Such an entry, which saw only a
-        part of its end or none, would send the next connection from that port astray."""
+        part of its end or none, would block the next connection from that port."""
         if self._local:
             for size, body in join_records(set(ends).difference(select_destinations(ends, self._local))):
-                self._keeper.forget_idle(size, body, LINGER_TIME)
+                self._keeper.forget_idle(size, body, LINGER_TIME, spared)
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
         for size, body in join_records(ends):
