@@ -58,7 +58,7 @@ class _IPv4(_KnownText, IPv4Address):
             self._text = address
         else:  # the result of an addition
             IPv4Address.__init__(self, address)
-            self._text = IPv4Address.__str__(self)
+            self._text = socket.inet_ntoa(self.packed)
         self._hash = IPv4Address.__hash__(self)
 
     def __repr__(self) -> str:

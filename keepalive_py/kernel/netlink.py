@@ -13,6 +13,7 @@ See netlink(7), linux/netlink.h.
 from __future__ import annotations
 
 import errno
+import re
 import socket
 from collections.abc import Iterator
 from itertools import repeat
@@ -101,13 +102,14 @@ class NetlinkSocket:
                 if first <= message.sequence <= last:
                     yield message
 
-    def notifications(self) -> Iterator[Message | None]:
+    def notifications(self, wanted: re.Pattern[bytes] | None = None) -> Iterator[Message | None]:
         """Yield the queued messages of the multicast groups until none is left; None stands for
-        messages that were lost because the queue was full. Raises WireError, OSError."""
+        messages that were lost because the queue was full. Datagrams in which `wanted` finds nothing are not
+        decoded. Raises WireError, OSError."""
         for datagram in self._read_datagrams():
             if datagram is None:
                 yield None
-            else:
+            elif wanted is None or wanted.search(datagram):
                 yield from netlink.messages(datagram)
 
     def drain(self) -> None:

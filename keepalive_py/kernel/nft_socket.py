@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import re
 import socket
 from collections.abc import Callable, Iterator, Sequence
 
@@ -104,6 +105,8 @@ class NftablesMonitor:
     def __init__(self, namespace: str | None, *ours: NfTables) -> None:
         """Subscribe to the changes. `ours` send our own requests. Raises FeatureMissing, OSError."""
         self._ours = ours
+        # A large set in another table has a notification for each element.
+        self._names = re.compile(b"|".join(re.escape(table.name.encode() + b"\0") for table in ours))
         self._socket = _open(namespace, groups=1 << (wire.GROUP - 1))
         with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
             attach(duplicate, netlink.filter_out_ports([table.port for table in ours]))
@@ -135,7 +138,7 @@ class NftablesMonitor:
         """Read all notifications, and return whether another process changed our table. Lost
         notifications count as a change."""
         foreign = False
-        for message in self._socket.notifications():
+        for message in self._socket.notifications(self._names):
             foreign = foreign or message is None or self._is_foreign(message)
         return foreign
 
