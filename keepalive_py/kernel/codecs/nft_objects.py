@@ -310,9 +310,10 @@ def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
 @lru_cache(maxsize=1024)
 def decode_content(raw: bytes) -> Content:
     fields = ELEMENT.read(raw)
-    data = DATA.read(fields.get("data", b""))
-    verdict = nft.VERDICT.read(data.get("verdict", b""))
-    return text_of(verdict.get("chain", b"")) if verdict else data.get("value", b""), decode_comment(fields)
+    data = DATA.read(fields["data"]) if "data" in fields else {}
+    if "verdict" in data:
+        return text_of(nft.VERDICT.read(data["verdict"]).get("chain", b"")), decode_comment(fields)
+    return data.get("value", b""), decode_comment(fields)
 
 
 def decode_counter(raw: bytes) -> tuple[int, int]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.errors import WireError
-from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, attribute, netfilter_message
+from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, attribute, netfilter_message
 from keepalive_py.net import Family
 
 TABLE = "keepalive_py"  # of FULLNAT; the names of the others begin with it
@@ -21,6 +21,7 @@ NFPROTO_INET = 1
 NFPROTO = {Family.INET: 2, Family.INET6: 10}
 SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
 BATCH_BEGIN, BATCH_END = 0x10, 0x11
+NESTED = 0x8000  # NLA_F_NESTED
 
 # enum nf_tables_msg_types
 NEW_TABLE, GET_TABLE, DELETE_TABLE, NEW_CHAIN, GET_CHAIN, DELETE_CHAIN = range(6)
@@ -49,7 +50,8 @@ class Layout:
 
     def __call__(self, **values: Value) -> Nested:
         """Encode those that are not None, in this order."""
-        return Nested(b"".join([_encode(self._numbers[name], value) for name, value in values.items()]))
+        parts = [_encode(self._numbers[name], value) for name, value in values.items() if value is not None]
+        return Nested(b"".join(parts))
 
     def read(self, raw: bytes) -> Fields:
         """Raises WireError."""
@@ -97,24 +99,24 @@ EXPRESSIONS: Final = {
 }
 
 
-def _encode(kind: int, value: Value) -> bytes:
+def _encode(kind: int, value: int | str | bytes) -> bytes:
     if isinstance(value, int):
         return number(kind, value & 0xFFFFFFFF)
     if isinstance(value, str):
         return attribute(kind, value.encode() + b"\0")
-    return b"" if value is None else nest(kind, value) if type(value) is Nested else attribute(kind, value)
+    return attribute(kind | NESTED if type(value) is Nested else kind, value)
 
 
 def nest(kind: int, *parts: bytes) -> bytes:
-    return attribute(kind | 0x8000, b"".join(parts))
+    return attribute(kind | NESTED, b"".join(parts))
 
 
 def number(kind: int, value: int) -> bytes:
     return attribute(kind, struct.pack(">I", value))
 
 
-def list_of(values: Iterable[Value]) -> Nested:
-    return Nested(b"".join(_encode(1, value) for value in values))
+def list_of(values: Iterable[str | bytes]) -> Nested:
+    return Nested(b"".join([_encode(1, value) for value in values]))
 
 
 def expression(name: str, /, **values: Value) -> bytes:
@@ -150,10 +152,10 @@ def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True) 
 def attributes(raw: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the number (without flags) and the payload of each attribute; many are repeated. Raises
     WireError."""
-    offset = 0
-    while offset + 4 <= len(raw):
-        length, kind = struct.unpack_from("=HH", raw, offset)
-        if length < 4 or offset + length > len(raw):
+    offset, end = 0, len(raw)
+    while offset + 4 <= end:
+        length, kind = ATTRIBUTE.unpack_from(raw, offset)
+        if length < 4 or offset + length > end:
             raise WireError("an nf_tables attribute is cut short")
         yield kind & 0x3FFF, raw[offset + 4 : offset + length]
         offset += (length + 3) & ~3
