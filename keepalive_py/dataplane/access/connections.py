@@ -19,6 +19,7 @@ from keepalive_py.sessions import kernel, proc
 from keepalive_py.sessions.model import Session
 
 MAX_LINES: Final = 50_000  # of IPVS's list, whose cost grows with the square of its length
+READINGS: Final = 3  # of that list, which skips a line when a connection before it ends meanwhile
 MIN_PAUSE: Final = 5.0  # s between two searches
 PAUSE: Final = 100  # times the processor time of a search
 
@@ -47,12 +48,15 @@ class BarredConnections:
         return self._has_barred(filter(None, flows))
 
     def _in_ipvs(self, timeout: int) -> bool:
-        with (thread_net() / kernel.CONNECTIONS).open() as file:
-            lines = list(islice(file, MAX_LINES))
-        if len(lines) < MAX_LINES:
-            return self._has_barred(proc.parse(lines))
-        # A connection expires without its client's packets. Its server's can put that off, until it gives up.
-        return time.monotonic() - self._began < 2 * timeout
+        for _ in range(READINGS):
+            with (thread_net() / kernel.CONNECTIONS).open() as file:
+                lines = list(islice(file, MAX_LINES))
+            if len(lines) == MAX_LINES:
+                # A connection expires without its client's packets. Its server can put that off for a while.
+                return time.monotonic() - self._began < 2 * timeout
+            if self._has_barred(proc.parse(lines)):
+                return True
+        return False
 
     def _has_barred(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
         by_end: dict[tuple[int | None, bytes, int], Policy] = {}
