@@ -7,6 +7,7 @@ with the previous ones, so that an error at a reload locks no operator out.
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 from typing import TYPE_CHECKING
 
@@ -100,6 +101,8 @@ def read_credentials(block: ControlApi) -> tuple[Tokens, ssl.SSLContext | None]:
     tokens = read_tokens(block.tokens)
     if not block.certificate:
         return tokens, None
+    for file in filter(None, (block.certificate, block.key)):
+        os.stat(file)  # the error of OpenSSL would not name it
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(block.certificate, block.key or None)

@@ -105,6 +105,12 @@ async def test_a_mistake_at_a_reload_locks_nobody_out(away: Away) -> None:
     assert (await away.ask("GET", "/v1/status", READER)).status == 200
 
 
+async def test_a_missing_certificate_is_named(away: Away, tmp_path: Path) -> None:
+    block = ControlApi(listen=away.block.listen, tokens=away.block.tokens, certificate=f"{tmp_path}/cert.pem")
+    await away.remote.configure(block)
+    assert f"{tmp_path}/cert.pem: No such file or directory" in away.warnings[-1]
+
+
 async def test_it_goes_with_its_block(away: Away) -> None:
     await away.remote.configure(None)
     with pytest.raises(ConnectionRefusedError):
