@@ -118,6 +118,10 @@ def test_a_service_that_a_mistake_hides(files: Path, capsys: pytest.CaptureFixtu
 
 def test_what_a_keyword_means(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["config", "keyword", "lvs_sched"]) == 0
-    assert "IPVS scheduler." in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert "IPVS scheduler." in said
+    assert "here" not in said
+    assert main(["config", "keyword", "random_seed"]) == 0
+    assert "here     no effect: keepalived does not use it either" in capsys.readouterr().out
     assert main(["config", "keyword", "lvs_shed"]) == 1
     assert "did you mean `lvs_sched`?" in capsys.readouterr().err

@@ -156,7 +156,8 @@ def keyword(args: argparse.Namespace) -> int:
     for title, declaration in blocks.items():
         names, value, unit, default, since, meaning, status = row(declaration)
         print(f"{names} in {title}\n    {meaning}")
-        facts = {"value": value, "unit": unit, "default": default, "since": since, "here": status}
+        here = status if declaration.no_effect_reason else ""
+        facts = {"value": value, "unit": unit, "default": default, "since": since, "here": here}
         print(
             "".join(f"    {name:<8} {text}\n" for name, text in facts.items() if text not in ("", "–")),
             end="",
