@@ -101,8 +101,8 @@ def conntrack_statistics() -> str:
 
 
 def copy_time() -> int:
-    """Return the lifetime (s) of copies of other nodes' connections, or 0 without session replication. It is
-    shorter than that of an established connection that is used here, which tells them apart."""
+    """Return the lifetime (s) of copies of other nodes' connections, or 0 without session replication. An
+    established connection that is used here has more, unless it awaits an acknowledgement."""
     try:
         if BE_LIBERAL.read_text().strip() == "0":  # replication enables it
             return 0
@@ -122,7 +122,7 @@ def tracked(family: Family) -> Iterator[Session]:
             continue
         protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
         state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
-        if state == "ESTABLISHED" and 0 < timeout <= longest_copy:
+        if state == "ESTABLISHED" and 0 < timeout <= longest_copy and not conntrack.has_seen_packets(view):
             continue
         if local == client and local_port == client_port:
             local, local_port = b"", 0

@@ -24,7 +24,8 @@ from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
-from keepalive_py.net import Protocol
+from keepalive_py.net import Family, Protocol
+from keepalive_py.sessions.kernel import tracked
 from keepalive_py.sessions.replication import peer, replicator, rules, server, table
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
@@ -331,10 +332,9 @@ def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pa
     assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]
 
 
-@pytest.mark.parametrize("first", ["server", "client"])
-def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first):
-    """A node that forwards one direction sees only one FIN. Its next daemon has to find that end."""
-    node = pair[0]
+@contextlib.contextmanager
+def connection(node):
+    """Yield both sockets of a real connection whose destination is translated."""
     node.namespace.ip("link set lo up", "addr add 192.0.2.10/32 dev lo", "addr add 10.3.0.2/32 dev lo")
     nat = "type nat hook output priority 0; ip daddr 192.0.2.10 dnat to 10.3.0.2"
     node.namespace.output(["nft", f"add table ip t; add chain ip t c {{ {nat}; }}"])
@@ -343,7 +343,45 @@ def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first
         node.namespace.call(socket.create_connection, ("192.0.2.10", 80)) as client,
         listener.accept()[0] as server,
     ):
+        yield client, server
+
+
+@pytest.mark.parametrize("first", ["server", "client"])
+def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first):
+    """A node that forwards one direction sees only one FIN. Its next daemon has to find that end."""
+    node = pair[0]
+    with connection(node) as (client, server):
         (server if first == "server" else client).shutdown(socket.SHUT_WR)
         assert (client if first == "server" else server).recv(1) == b""
         (age,) = node.namespace.run(node.table.read_closed({VIP}, 10)).values()
     assert (age < TIMEOUT) == (first == "server")
+
+
+@pytest.mark.parametrize("begins_as", ["connection", "copy"])
+def test_a_download_whose_client_is_slow_is_no_copy(pair, begins_as):
+    """The kernel gives it less time than a copy has."""
+    node = pair[0]
+
+    async def read():
+        """Return the entries in use, the copies, and the sessions that commands show."""
+        ((used, copies),) = [each async for each in node.table.read_all()]
+        return used, copies, len(list(tracked(Family.INET)))
+
+    with connection(node) as (_, server):
+        (record,), _, _ = node.namespace.run(read())
+        (ends,) = extract_ends([record])
+        if begins_as == "copy":
+            node.namespace.call(node.table.delete, 4, ends)
+            node.add(record)
+            node.namespace.output(["conntrack", "-U", "-d", "192.0.2.10", "-t", "200"])
+            assert node.namespace.run(read()) == ([], [record], 0)
+        server.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            while server.send(bytes(65536)):
+                pass
+        eventually(
+            lambda: 200 < node.namespace.call(node.table.find, 4, ends)[record] <= 300,
+            within=TIMEOUT,
+            what="the short timeout",
+        )
+        assert node.namespace.run(read()) == ([record], [], 1)

@@ -38,7 +38,8 @@ PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never 
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
 _STATUS, _PROTOINFO, _TIMEOUT = 3, 4, 7
-_TCP, _FLAGS_REPLY, _CLOSE_INIT = 1, 5, 0x04  # CTA_PROTOINFO_TCP, its attribute, IP_CT_TCP_FLAG_CLOSE_INIT
+_TCP, _FLAGS_ORIGINAL, _FLAGS_REPLY = 1, 4, 5  # CTA_PROTOINFO_TCP and its attributes
+_CLOSE_INIT, _ACK_SEEN = 0x04, 0x20  # IP_CT_TCP_FLAG_CLOSE_INIT and _MAXACK_SET
 
 # A nested tuple: nest, nest of addresses, source, destination, nest of the protocol, its
 # number, source port, destination port; twice, original and reply.
@@ -112,9 +113,20 @@ def decode_details(raw: memoryview | bytes, start: int, end: int) -> tuple[int, 
 
 def has_server_closed_first(entry: memoryview) -> bool:
     """Return whether the first FIN that an entry of TCP saw was the server's. Raises WireError."""
-    for kind in (_PROTOINFO, _TCP, _FLAGS_REPLY):
+    return bool(_tcp_flags(entry)[1] & _CLOSE_INIT)
+
+
+def has_seen_packets(entry: memoryview) -> bool:
+    """Return False for an entry of TCP that a program has created, until it is used. Raises WireError."""
+    return any(flags & _ACK_SEEN for flags in _tcp_flags(entry))
+
+
+def _tcp_flags(entry: memoryview) -> list[int]:
+    """Return those of the client's direction and of the server's."""
+    for kind in (_PROTOINFO, _TCP):
         entry = attributes(entry).get(kind, entry[:0])
-    return bool(entry and entry[0] & _CLOSE_INIT)
+    found = attributes(entry)
+    return [int.from_bytes(found.get(kind, b"")[:1]) for kind in (_FLAGS_ORIGINAL, _FLAGS_REPLY)]
 
 
 def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[int, int, int]:

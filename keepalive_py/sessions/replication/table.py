@@ -120,7 +120,8 @@ class ConnectionTable:
         for number, view in enumerate(sessions.entries(), 1):
             record, timeout = _decode(view, OPEN_STATES)
             if record:
-                (used if self.timeouts.is_used(record, timeout) else copies).append(record)
+                is_sending = timeout <= self.timeouts.unacknowledged and conntrack.has_seen_packets(view)
+                (used if is_sending or self.timeouts.is_used(record, timeout) else copies).append(record)
             if not number % ENTRY_BATCH_SIZE:
                 if used or copies:  # before other tasks can learn of their end
                     yield used, copies
