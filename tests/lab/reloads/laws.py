@@ -33,6 +33,8 @@ TIMED = re.compile(
 # the rules for connections that began with a SYN cookie, but not the choice of new ones.
 LEFT = re.compile(r"file (/var/lib|/run/bgp|/run/checkers)|^nft \w+ \w+_syn_proxy (?!set|element)")
 LIVE = re.compile(r"nf_conntrack_tcp_be_liberal")  # connections that came from other nodes need it
+# They look up every packet while the kernel has a connection of ours from before an allow list barred us.
+CUT_OFF = re.compile(r"^nft inet keepalive_py_access\w* (chain|rules) before_(nat|proxy|ipvs)$")
 RUNS = int(os.environ.get("KEEPALIVE_RUNS", "3"))  # 1 shows each difference at once
 MIXED = 3  # trials whose hosts take turns, so that those of an expensive one do not run together
 START_GAP = 0.3  # s between the starts of two hosts, which need the most CPU time
@@ -89,7 +91,10 @@ class Trial:
 
     def _differences(self, facts: Facts, fresh: Facts) -> Iterator[str]:
         has_clients = self.configurations[0].traffic
+        can_be_barred = any("waddr_group_name" in each.text for each in self.configurations)
         for key in different(facts, fresh):
+            if can_be_barred and CUT_OFF.search(key):
+                continue
             is_in_use = has_clients and key.startswith("address 10.200.")  # by sessions
             is_left = (key not in fresh and (is_in_use or LEFT.search(key))) or (
                 LIVE.search(key) and facts[key] == "1"
