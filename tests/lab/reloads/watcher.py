@@ -212,8 +212,14 @@ class Watcher:
 
 
 def _services_for_clients(facts: Facts) -> set[str]:
-    found = (re.fullmatch(rf"server (tcp. \S+ \d+) to \S+ {HTTP}", key) for key in facts)
-    return {each[1] for each in found if each}
+    """An address that VRRP has given up is reached only while the client remembers its MAC address."""
+    present = {key.split()[1].partition("/")[0] for key in facts if key.startswith("address ")}
+    found = (re.fullmatch(rf"server (tcp. (\S+) \d+) to \S+ {HTTP}", key) for key in facts)
+    return {
+        each[1]
+        for each in found
+        if each and (each[2] in present or not each[2].startswith(("10.3.", "fd03:")))
+    }
 
 
 class Client:
