@@ -29,6 +29,7 @@ __all__ = [
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
 PORT: Final = Integer(0, 65535)
 FWMARK: Final = Integer(0, UINT32)
+PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}")
 MAX_SERVICES: Final = 65536  # of one line; of an IPv6 range keepalived counts the last 16 bits only
 
 
@@ -113,7 +114,7 @@ def _read_short_range(first: Address, end: str, text: str, word: int) -> Address
 def _read_prefix(text: str, word: int) -> AddressRange:
     address_text, _, bits_text = text.partition("/")
     first = literal_address(address_text, word)
-    bits = int(bits_text) if re.fullmatch(r"[0-9]{1,3}", bits_text) else 0
+    bits = int(bits_text) if PREFIX_LENGTH.fullmatch(bits_text) else 0
     if not 1 <= bits <= first.max_prefixlen:
         raise BadValue(f"`{text}` is not a prefix", word=word, code="bad-range")
     host_bits = (1 << (first.max_prefixlen - bits)) - 1

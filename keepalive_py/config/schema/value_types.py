@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from keepalive_py.config.language.diagnostics import ExitClass, Span
@@ -322,9 +321,11 @@ class IpAddress(Kind):
 
 def literal_address(text: str, word: int = 1) -> Address:
     """Read an address without a zone (`%eth0`); raise BadValue."""
-    with suppress(ValueError):
+    try:
         if "%" not in text:
             return parse_address(text)
+    except ValueError:  # `suppress` is slow for a list of 100,000 lines
+        pass
     raise BadValue(
         f"`{text}` is not an IP address", expected="an IPv4 or IPv6 literal", word=word, code="bad-address"
     )
