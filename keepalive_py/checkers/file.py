@@ -28,6 +28,7 @@ from keepalive_py.config.schema.declarations import (
     OnMissingValue,
     extra_keyword,
     keyword,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import Integer, Word
 from keepalive_py.dataclasses import dataclass
@@ -52,13 +53,15 @@ class SignedWeight(Kind):
     def parse(self, line: LogicalLine) -> tuple[int, bool | None]:
         if line.text(1) is None:
             raise MissingValue(line.keyword, "a weight")
-        weight = Integer(-MAX_NUMBER, MAX_NUMBER).read(line.words[1].text)
         option = line.text(2)
+        reverse = {"reverse": True, "noreverse": False}.get(option or "")
+        with used_as(lambda weight: (weight, reverse)):
+            weight = Integer(-MAX_NUMBER, MAX_NUMBER, lenient=True).read(line.words[1].text)
         if option not in (None, "reverse", "noreverse"):
             raise BadValue(
                 f"`{option}` is not an option of a weight", expected="reverse or noreverse", word=2
             )
-        return weight, None if option is None else option == "reverse"
+        return weight, reverse
 
     def write(self, value: tuple[int, bool | None]) -> str:
         weight, reverse = value

@@ -22,7 +22,7 @@ from keepalive_py.health.messages.check_messages import CheckMessages, Line, ser
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 
-TIMEOUT: Final = Integer(0, 4294)
+TIMEOUT: Final = Integer(0, 4294, lenient=True)
 
 
 class MiscMessages(CheckMessages):

@@ -33,14 +33,20 @@ class SmtpHost:
     """One `host` block. Settings that are None are those of the SMTP_CHECK."""
 
     connect_ip: Address | None = keyword("connect_ip", IpAddress(), default=None, doc="Address to check.")
-    connect_port: int | None = keyword("connect_port", Integer(1, 65535), default=None, doc="Port to check.")
+    connect_port: int | None = keyword(
+        "connect_port", Integer(1, 65535, lenient=True), default=None, doc="Port to check."
+    )
     bindto: Address | None = keyword("bindto", IpAddress(), default=None, doc="Source address.")
-    bind_port: int | None = keyword("bind_port", Integer(1, 65535), default=None, doc="Source port.")
+    bind_port: int | None = keyword(
+        "bind_port", Integer(1, 65535, lenient=True), default=None, doc="Source port."
+    )
     bind_if: str | None = keyword("bind_if", Interface(), default=None, doc="Interface to check through.")
     connect_timeout: float | None = keyword(
         "connect_timeout", TIMEOUT, default=None, unit="s", doc="Time for connecting and each answer."
     )
-    fwmark: int | None = keyword("fwmark", Integer(0, UINT32), default=None, doc="Firewall mark.")
+    fwmark: int | None = keyword(
+        "fwmark", Integer(0, UINT32, lenient=True), default=None, doc="Firewall mark."
+    )
 
     def applied_to(self, check: SmtpCheck) -> SmtpCheck:
         written = {name: getattr(self, name) for name in HOST_FIELDS if getattr(self, name) is not None}

@@ -237,7 +237,13 @@ class HttpCheckConfig(NetworkCheckConfig):
     QUOTES_UNKNOWN_WORDS: ClassVar = True
     DEFAULTS: ClassVar = {"delay_before_retry": 3.0}
     EXTRA_KEYWORDS: ClassVar = (
-        extra_keyword("nb_get_retry", Integer(0), into="retry", deprecated="retry", doc="Old name of retry."),
+        extra_keyword(
+            "nb_get_retry",
+            Integer(0, lenient=True),
+            into="retry",
+            deprecated="retry",
+            doc="Old name of retry.",
+        ),
     )
 
     virtualhost: str | None = keyword(

@@ -192,7 +192,9 @@ class NetworkCheckConfig(CheckConfig):
             doc="Address to check; by default that of the real server.",
         ),
         extra_keyword(
-            "connect_port", Integer(1, 65535), doc="Port to check; by default that of the real server."
+            "connect_port",
+            Integer(1, 65535, lenient=True),
+            doc="Port to check; by default that of the real server.",
         ),
     )
 
@@ -200,7 +202,9 @@ class NetworkCheckConfig(CheckConfig):
     bindto: Address | None = keyword(
         "bindto", IpAddress(), default=None, check=same_family, doc="Source address of the check."
     )
-    bind_port: int = keyword("bind_port", Integer(1, 65535), default=0, doc="Source port; needs bindto.")
+    bind_port: int = keyword(
+        "bind_port", Integer(1, 65535, lenient=True), default=0, doc="Source port; needs bindto."
+    )
     bind_if: str | None = keyword(
         "bind_if", Interface(), default=None, doc="Outgoing interface; required for link-local IPv6."
     )
@@ -213,7 +217,7 @@ class NetworkCheckConfig(CheckConfig):
         doc="Timeout for connecting and for each reply.",
     )
     fwmark: int = keyword(
-        "fwmark", Integer(0, UINT32), default=0, doc="Firewall mark of the check's packets."
+        "fwmark", Integer(0, UINT32, lenient=True), default=0, doc="Firewall mark of the check's packets."
     )
 
     def identity(self) -> tuple[object, ...]:

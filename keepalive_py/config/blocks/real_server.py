@@ -16,8 +16,6 @@ from keepalive_py.config.keywords.forwarding import Forwarding, MethodKind, Tunn
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import (
-    UNSET,
-    BadValue,
     Draft,
     Keyword,
     Kind,
@@ -28,6 +26,7 @@ from keepalive_py.config.schema.declarations import (
     extra_keyword,
     keyword,
     keywords_of,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import (
     UINT32,
@@ -59,12 +58,8 @@ class ServerHead(Kind):
         if address is None:
             raise MissingValue(line.keyword, "an IP address")
         number = 0 if port is None else PORT.read(port, 2)
-        try:
+        with used_as(lambda used: Endpoint(used, number)):
             return Endpoint(read_address(address), number)
-        except BadValue as bad:
-            if bad.used is not UNSET:
-                bad.used = Endpoint(bad.used, number)
-            raise
 
     def write(self, value: Endpoint) -> str:
         return f"{value.address} {value.port}" if value.port else str(value.address)
@@ -120,13 +115,13 @@ class RealServer:
     tunnel: Tunnel = Tunnel()
     uthreshold: int = keyword(
         "uthreshold",
-        Integer(0, UINT32),
+        Integer(0, UINT32, lenient=True),
         default=0,
         doc="Number of connections at which the server gets no new ones; 0: no limit.",
     )
     lthreshold: int = keyword(
         "lthreshold",
-        Integer(0, UINT32),
+        Integer(0, UINT32, lenient=True),
         default=0,
         doc="Number of connections below which the server gets new ones again.",
     )

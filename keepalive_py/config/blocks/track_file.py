@@ -20,6 +20,7 @@ from keepalive_py.config.schema.declarations import (
     OnMissingValue,
     extra_keyword,
     keyword,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import Integer, Text
 from keepalive_py.dataclasses import dataclass, field
@@ -39,12 +40,8 @@ class WeightLine(Kind):
         if text is None:
             raise MissingValue(line.keyword, "a weight")
         option = line.text(2)
-        try:
+        with used_as(lambda weight: (weight, option == "reverse")):
             weight = Integer(-self.limit, self.limit, lenient=True).read(text)
-        except BadValue as error:
-            if isinstance(error.used, int):
-                error.used = error.used, option == "reverse"
-            raise
         if option not in (None, "reverse"):
             raise BadValue(
                 f"`{option}` is not an option of a weight", expected="reverse", word=2, used=(weight, False)

@@ -36,6 +36,7 @@ from keepalive_py.config.schema.declarations import (
     OnMissingValue,
     extra_keyword,
     keyword,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import (
     UINT32,
@@ -58,7 +59,7 @@ __all__ = ["ServiceHead", "SorryServer", "VirtualServer"]
 DEFAULT_PERSISTENCE: Final = 360
 MAX_PERSISTENCE: Final = 2678400  # 31 days
 ENGINE_NAME_LIMIT: Final = 16  # IP_VS_PENAME_MAXLEN of linux/ip_vs.h
-FWMARK: Final = Integer(1, UINT32)
+FWMARK: Final = Integer(1, UINT32, lenient=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,15 +88,12 @@ class ServiceHead(Kind):
             raise MissingValue(f"{line.keyword} {word}", "a number" if word == "fwmark" else "a name")
         if word == "group":
             return Service(group=text)
-        return Service(fwmark=FWMARK.read(text, 2))
+        with used_as(lambda mark: Service(fwmark=mark)):
+            return Service(fwmark=FWMARK.read(text, 2))
 
     def _address(self, line: LogicalLine) -> Service:
-        try:
+        with used_as(Service):
             return Service(ServerHead().parse(line))
-        except BadValue as bad:
-            if isinstance(bad.used, Endpoint):
-                bad.used = Service(bad.used)
-            raise
 
     def write(self, value: Service) -> str:
         if value.endpoint is not None:
@@ -317,7 +315,7 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeyword
     )
     quorum: int = keyword(
         "quorum",
-        Integer(1, UINT32, fallback=1),
+        Integer(1, UINT32, lenient=True, fallback=1),
         default=1,
         doc="Total weight of healthy servers that the service needs.",
     )

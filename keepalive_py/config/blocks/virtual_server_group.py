@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue
+from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, used_as
 from keepalive_py.config.schema.value_types import UINT32, Integer, Lines, Report, Word, literal_address
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address, AddressRange, Family
 
 __all__ = [
@@ -28,8 +28,8 @@ __all__ = [
 
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
 PORT: Final = Integer(0, 65535)
-FWMARK: Final = Integer(0, UINT32)
 PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}")
+FWMARK: Final = Integer(0, UINT32, lenient=True)
 MAX_SERVICES: Final = 65536  # of one line; of an IPv6 range keepalived counts the last 16 bits only
 
 
@@ -154,9 +154,9 @@ class MemberLine(Kind):
         family = line.text(2)
         if family is not None and family not in FAMILIES:
             raise BadValue(f"`{family}` is not a family", expected="inet or inet6", word=2)
-        return GroupMember(
-            fwmark=FWMARK.read(mark), family=FAMILIES[family] if family else None, where=line.span
-        )
+        member = GroupMember(family=FAMILIES[family] if family else None, where=line.span)
+        with used_as(lambda number: replace(member, fwmark=number)):
+            return replace(member, fwmark=FWMARK.read(mark))
 
     def write(self, value: GroupMember) -> str:
         if value.addresses is not None:

@@ -62,8 +62,9 @@ Frozen dataclasses with slots cannot call `super()` without arguments: write
 
 from __future__ import annotations
 
+import contextlib
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, Final
 
@@ -141,6 +142,17 @@ class BadValue(ValueError):
         self.exit_class = exit_class
         self.used = used
         self.notes = notes
+
+
+@contextlib.contextmanager
+def used_as(whole: Callable[[Any], Any]) -> Iterator[None]:
+    """Make the value of a line from the part that is used in place of an invalid one."""
+    try:
+        yield
+    except BadValue as bad:
+        if bad.used is not UNSET:
+            bad.used = whole(bad.used)
+        raise
 
 
 class MissingValue(BadValue):

@@ -104,7 +104,7 @@ class OptionalNumber(Kind):
 
     def parse(self, line: LogicalLine) -> int:
         text = line.text(1)
-        return self.default if text is None else Integer(self.low, self.high).read(text)
+        return self.default if text is None else Integer(self.low, self.high, lenient=True).read(text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,8 +106,9 @@ class Writer:
         if "{" in value:
             return f"{name} " + re.sub(r" \| |(?<=\{) | (?=\})", "\n", value)
         if self.slips() and re.fullmatch(r"[-\w.]+", value):
-            # With a tail, keepalived reads microseconds, or ends for lack of the interface.
+            # With a tail, keepalived reads microseconds, ends for lack of the interface, or checks nothing.
             is_touchy = isinstance(keyword.kind, Seconds | Interface) and name != "advert_int"
+            is_touchy |= name == "connect_ip"
             tails = COMMENTS if is_touchy else COMMENTS + TAILS
             value = self.choose((f'"{value}"', *(value + tail for tail in tails)))
         return f"{name} {value}".strip()
@@ -214,6 +215,10 @@ class Writer:
         if can_group and self.chance(0.4):
             users.insert(self.choose((0, count)), self.group(self.choose((2, count))))
         if self.has_lvs:
+            # The test kernel lacks `dup` of nftables, and keepalived with a VMAC then writes no rules at all.
+            users[0] = re.sub(r" ?use_vmac.*", "", users[0])
+            if "lvs_sync_daemon" in "".join([*self.defs, *users]):
+                users[0] = re.sub(r'(?m)^priority "?255.*', "priority 254", users[0])  # keepalived can hang
             users += [self.service(number) for number in range(1, 9)]
         used = "\n".join(users)
         tracked = [self.script(name) for name in "SG" if re.search(rf"^{name}\b", used, re.MULTILINE)]

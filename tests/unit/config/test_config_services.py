@@ -355,3 +355,33 @@ def test_lines_of_a_group(line, addresses):
 def test_marks_in_a_group():
     members = config("virtual_server_group g {\nfwmark 3\nfwmark 4 inet6\n}\n").groups["g"].members
     assert [(each.fwmark, each.family) for each in members] == [(3, None), (4, Family.INET6)]
+
+
+WITH_NUMBERS = """
+global_defs {
+ smtp_connect_timeout 7@\n startup_script_timeout 7@\n shutdown_script_timeout 7@\n max_auto_priority 7@
+ min_auto_priority_delay 7@\n checker_rt_priority 7@\n json_version 2@
+}
+track_file f {\n file /run/f\n}
+virtual_server_group g {\n fwmark 7@ inet\n}
+virtual_server group g {\n real_server 10.0.0.1 80 {\n }\n}
+virtual_server fwmark 8@ {
+ quorum 7@\n hysteresis 2@
+ real_server 10.0.0.1 80 {
+  weight 7@\n uthreshold 7@\n lthreshold 2@
+  TCP_CHECK {\n connect_port 7@\n bindto 10.0.0.9\n bind_port 7@\n fwmark 7@\n retry 7@\n }
+  HTTP_GET {\n url {\n path /\n }\n nb_get_retry 7@\n }
+  SMTP_CHECK {\n host {\n connect_ip 10.0.0.2\n connect_port 7@\n fwmark 7@\n }\n }
+  MISC_CHECK {\n misc_path /usr/bin/true\n misc_timeout 7@\n }
+  FILE_CHECK {\n track_file f\n weight 7@ reverse\n }
+ }
+}
+"""
+
+
+@pytest.mark.parametrize("tail", [";", ",", "s"])
+def test_numbers_with_a_tail_keep_their_digits_and_are_reported(tail):
+    plain, sloppy = (loaded(WITH_NUMBERS.replace("@", each)) for each in ("", tail))
+    assert len(plain.config.virtual_servers) == 2
+    assert sloppy.config == plain.config
+    assert sum(each.code == "bad-number" for each in sloppy.diagnostics) == WITH_NUMBERS.count("@")

@@ -81,7 +81,7 @@ class FileSettings:
     )
     json_version: int = keyword(
         "json_version",
-        Integer(1, 2),
+        Integer(1, 2, lenient=True),
         default=1,
         since=NEWER,
         doc="Layout of keepalived.json: 1 is a list of the VRRP instances, 2 an object with that list.",

@@ -120,7 +120,7 @@ class NotificationSettings:
         ),
         extra_keyword(
             "smtp_connect_timeout",
-            Integer(0, 4294),
+            Integer(0, 4294, lenient=True),
             check=at_least_one,
             unit="s",
             default_text="30",

@@ -62,7 +62,7 @@ class ProcessSettings:
     )
     checker_rt_priority: int | None = keyword(
         "checker_rt_priority",
-        Integer(1, 99, clamp=True),
+        Integer(1, 99, lenient=True, clamp=True),
         default=None,
         on_missing=OnMissingValue.ERROR,
         doc="Realtime priority of the main process.",
@@ -82,7 +82,7 @@ class ProcessSettings:
     )
     min_auto_priority_delay: int = keyword(
         "min_auto_priority_delay",
-        Integer(1, 10_000_000),
+        Integer(1, 10_000_000, lenient=True),
         default=1_000_000,
         on_missing=OnMissingValue.ERROR,
         unit="us",

@@ -57,7 +57,7 @@ class ScriptSettings:
     )
     startup_script_timeout: int = keyword(
         "startup_script_timeout",
-        Integer(1, 1000),
+        Integer(1, 1000, lenient=True),
         default=10,
         on_missing=OnMissingValue.ERROR,
         unit="s",
@@ -72,7 +72,7 @@ class ScriptSettings:
     )
     shutdown_script_timeout: int = keyword(
         "shutdown_script_timeout",
-        Integer(1, 1000),
+        Integer(1, 1000, lenient=True),
         default=10,
         on_missing=OnMissingValue.ERROR,
         unit="s",

@@ -15,6 +15,7 @@ from keepalive_py.config.schema.declarations import (
     Kind,
     extra_keyword,
     keyword,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import (
     Flag,
@@ -59,12 +60,8 @@ class TrackLine(Kind):
                 expected="weight N", word=1, notes=(f"{name} is not tracked, as in keepalived",),
             )  # fmt: skip
         reverse = {"reverse": True, "noreverse": False}.get(words[2]) if len(words) > 2 else None
-        try:
+        with used_as(lambda weight: TrackedName(name, weight, reverse)):
             weight = Integer(-self.max_weight, self.max_weight, lenient=True, clamp=True).read(words[1], 2)
-        except BadValue as error:
-            if isinstance(error.used, int):  # it stands for the number, and the block needs a whole line
-                error.used = TrackedName(name, error.used, reverse)
-            raise
         if len(words) > 2 and reverse is None:
             raise BadValue(
                 f"`{words[2]}` is not an option of a weight",
