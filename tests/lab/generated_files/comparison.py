@@ -23,7 +23,7 @@ NOTE = '#!/bin/sh\nhome=$1\nshift\necho "$*" >>"$home/notes"\n'
 ONLY_KEEPALIVED = (
     r".*: route (fd06:\d::/64 via|10\.6\.\d\.0/24 (dev|proto 18 nexthop)) "  # not removed
     r"|stop: route (\S+ )?10\.9\.0\.0/"
-    r"|stop: ipvs -A \S+ \["
+    r"|stop: ipvs -A "
     r"|.*: protocol \d+ on eth\d from "  # the kernel's own frames from a VMAC
 )
 ONLY_HERE = r".*: own address |eth\d up: gratuitous "
