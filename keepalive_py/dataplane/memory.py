@@ -52,6 +52,7 @@ DEFAULT_TIMEOUTS: Final = LvsTimeouts(tcp=900, tcpfin=120, udp=300)
 NO_COUNTERS: Final = Counters()
 MIN_HISTORY: Final = 50_000  # steps that are kept at least
 MAX_UINT32: Final = 0xFFFFFFFF
+MULTICAST_BITS: Final = 0b1110  # at the start of an IPv4 address
 OK: Final = 0
 
 
@@ -336,7 +337,7 @@ def _is_out_of_range(service: Service) -> bool:
 def _can_be_destination(address: Address) -> bool:
     """Return whether the kernel takes the address for unicast. It accepts more if the address is its own."""
     if isinstance(address, IPv4Address):
-        return not (address.is_multicast or address.is_unspecified or int(address) == MAX_UINT32)
+        return 0 < (number := int(address)) < MAX_UINT32 and number >> 28 != MULTICAST_BITS
     return not (
         address.is_multicast or address.is_unspecified or address.is_link_local or address.ipv4_mapped
     )

@@ -73,10 +73,12 @@ class _Draft:
     def add_local_address(self, step: AddLocalAddress) -> None:
         entry = self.entry(step.key)
         if step.address not in entry.local_addresses:
-            entry = replace(entry, local_addresses=(*entry.local_addresses, step.address))
+            addresses, interfaces = (*entry.local_addresses, step.address), entry.interfaces
             if step.interface:
-                entry = replace(entry, interfaces={**entry.interfaces, step.address: step.interface})
-            self.table[step.key] = entry
+                interfaces = {**interfaces, step.address: step.interface}
+            self.table[step.key] = ServiceEntry(
+                entry.service, entry.destinations, addresses, interfaces, entry.fwmark_ranges
+            )
 
     def delete_local_address(self, step: DeleteLocalAddress) -> None:
         entry = self.entry(step.key)

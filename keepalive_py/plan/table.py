@@ -152,8 +152,8 @@ class ServiceEntry:
 
     def __post_init__(self) -> None:
         if len(self.local_addresses) > 1:
-            distinct = sorted(set(self.local_addresses), key=lambda address: (address.version, int(address)))
-            object.__setattr__(self, "local_addresses", tuple(distinct))
+            distinct = {(address.version, int(address)): address for address in self.local_addresses}
+            object.__setattr__(self, "local_addresses", tuple(map(distinct.__getitem__, sorted(distinct))))
 
 
 Table = dict[ServiceKey, ServiceEntry]

@@ -309,6 +309,9 @@ def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 @lru_cache(maxsize=1024)
 def decode_content(raw: bytes) -> Content:
+    size = len(raw)
+    if size > 8 and raw[:8] == ATTRIBUTE.pack(size, 2) + ATTRIBUTE.pack(size - 4, 1):
+        return raw[8:], ""  # nothing but the `value` in `data`, as in the many slots of services
     fields = ELEMENT.read(raw)
     data = DATA.read(fields["data"]) if "data" in fields else {}
     if "verdict" in data:
