@@ -175,17 +175,17 @@ class Watcher:
                 self._see(f"answer {client.service}", f"connection to {server} lost: {error!r}", *given)
 
         async def knock(service: str) -> None:
+            failure = ""
             while is_busy.is_set():
                 with contextlib.closing(Client(service)) as client:
                     try:
                         await client.ask()
                     except OSError as error:
                         # Otherwise its server may have left, or be a new one that is dead.
-                        if not client.is_connected and not has_dead_server(service):
-                            self._see(
-                                f"answer {service}", f"new connection failed: {error!r}", *ways(service)
-                            )
+                        failure = failure if client.is_connected else f"new connection failed: {error!r}"
                 await asyncio.sleep(CLIENT_PAUSE)
+            if failure and not has_dead_server(service):  # which a client can meet before the watcher has
+                self._see(f"answer {service}", failure, *ways(service))
 
         def has_dead_server(service: str) -> bool:
             seen = (each for each in self.since(began) if each.value)
