@@ -18,7 +18,12 @@ from keepalive_py.config.blocks.session_replication import PORT
 from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    RECORDS,
+    decode_flow,
+    extract_ends,
+    extract_server_ends,
+)
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.cluster import create_certificate
@@ -385,3 +390,21 @@ def test_a_download_whose_client_is_slow_is_no_copy(pair, begins_as):
             what="the short timeout",
         )
         assert node.namespace.run(read()) == ([record], [], 1)
+
+
+def test_a_busy_connection_replaces_a_leftover_of_its_port_on_the_buddy(pair):
+    """It began while this node had no replicator, so no member was told."""
+    node, buddy = pair
+    with connection(node) as (client, _):
+        (record,), _ = node.namespace.run(anext(node.table.read_all()))
+        (ends,) = extract_ends([record])
+        buddy.add(RECORDS[4].pack(*decode_flow(record)._replace(server_port=81), record[-1]))
+        node.namespace.run(node.table.read_events({VIP}))
+        node.start()
+        buddy.start()
+        equal(
+            lambda: client.send(b"?") and list(buddy.namespace.call(buddy.table.find, 4, ends)),
+            [record],
+            within=TIMEOUT,
+            what="the copy",
+        )

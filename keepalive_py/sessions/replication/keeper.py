@@ -57,7 +57,7 @@ class Keeper:
     def find(self, size: int, ends: bytes) -> list[Record]:
         """Return the connections that a member asks for."""
         found = list(self.table.find(size, ends))
-        self._pending.share(found)
+        self._pending.share(extract_server_ends(found))
         return found
 
     def end(self, size: int, ends: bytes) -> None:

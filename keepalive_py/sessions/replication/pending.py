@@ -95,12 +95,11 @@ class PendingChanges:
         """Return those that were opened here within LINGER_TIME."""
         return set[Ends]().union(*(ends & begun for begun in self._begun))
 
-    def share(self, records: Sequence[Record]) -> None:
+    def share(self, ends: Sequence[Ends]) -> None:
         """Note that a member has these connections, so it must learn of their end. Their begin may not have
         been reported yet."""
-        found = extract_server_ends(records)
-        self._shared |= self._opened.keys() & found
-        self._offered[-1].update(found)
+        self._shared |= self._opened.keys() & ends
+        self._offered[-1].update(ends)
 
     def drop(self, ended: Sequence[Ends]) -> set[Ends]:
         """Do not copy these connections. Return those that other nodes may have."""

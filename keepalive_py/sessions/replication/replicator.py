@@ -146,10 +146,11 @@ class Replicator:
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
                 events, has_overflowed = await self._table.read_events(self._virtual)
-                self._pending.share(self._missed.discard(events.opened))
+                reopened = self._table.read_reopened()  # members may have what these entries were before
+                self._pending.share([*extract_server_ends(self._missed.discard(events.opened)), *reopened])
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
-                self._forget_guests(self._table.read_reopened(), spared=())
+                self._forget_guests(reopened, spared=())
                 disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
                 self._copy_again(disputed)
                 is_complete = not has_overflowed
@@ -214,7 +215,11 @@ class Replicator:
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
         for size, body in join_records(ends):
-            self._copy(self._pending.exclude_new(list(filter(is_open, self._table.find(size, body)))))
+            found = self._table.find(size, body)
+            records = self._pending.exclude_new(list(filter(is_open, found)))
+            busy = {record for record in records if self._table.timeouts.is_busy(record, found[record])}
+            self._copy(sorted(busy), are_new=True)
+            self._copy([record for record in records if record not in busy])
 
     # ------------------------------------------------------------ changes of members
 

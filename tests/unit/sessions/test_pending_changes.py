@@ -41,7 +41,7 @@ def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
 def test_a_member_that_asked_for_a_young_connection_learns_of_its_end() -> None:
     pending = PendingChanges(2.0)
     pending.update(Events([entry(1), entry(2)]), now=10.0)
-    pending.share([entry(1)])
+    pending.share([ends(1)])
     pending.update(Events(closed=[ends(1), ends(2)]), now=10.1)
     assert pending.take(100.0) == ([], [ends(1)], [])
 
