@@ -47,7 +47,7 @@ class Timeouts:
 
     def is_busy(self, record: Record, left: int) -> bool:
         """A connection that had a packet in the last second is the newest of its port."""
-        return record[0] == Protocol.TCP and self.idle_time(record, left) <= 1
+        return record[0] == Protocol.TCP and self.is_used(record, left) and self.idle_time(record, left) <= 1
 
     def idle_time(self, record: Record, left: int) -> float:
         """Return the seconds since the last packet, rounded up; infinity for a copy."""

@@ -15,7 +15,7 @@ from keepalive_py.sessions.replication.pending import PendingChanges
 from keepalive_py.sessions.replication.replicator import Replicator
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [*range(5), 74])
 def test_the_laws_hold(seed):
     simulate(seed)
 
