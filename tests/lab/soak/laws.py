@@ -12,6 +12,7 @@ from lab.soak.site import LOG, RANGE, SHOP, STATE, VIP
 
 MAX_YOUTH = 0.6  # s: a connection that is older survives its node
 MAX_UDP_YOUTH = 3.5  # s: conntrack waits 2 s and for the next datagram
+MAX_UDP_PAUSE = 0.65  # s between two datagrams
 FORGET_TIME = 5.0  # s after its end by which no node has a connection
 LINGER_TIME = 3.0  # s for which only the node that saw an end knows of it
 MAX_GROWTH = 1.05  # of memory, between the second and the last quarter of a run
@@ -83,7 +84,9 @@ def may_cost(turn, connection):
     if turn.died_at and connection.began > turn.died_at - youth:
         return True
     if turn.lost_servers or turn.moves:
-        is_young = not connection.server or 0 < connection.ended < connection.began + youth
+        # A flow notices the loss only when a datagram is answered again.
+        lost_at = connection.answered + MAX_UDP_PAUSE if connection.kind == "udp" else connection.ended
+        is_young = not connection.server or (connection.ended and lost_at < connection.began + youth)
         return is_young and connection.began > turn.began - youth
     return False
 
