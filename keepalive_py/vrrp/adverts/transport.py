@@ -31,7 +31,7 @@ class AdvertWriter:
         self.source = source
         self.uses_old_checksum = bool(settings.old_unicast_checksum)
         self._identification = 0
-        self._contents: dict[tuple[int, Address], bytes] = {}
+        self._contents: dict[tuple[int, str], bytes] = {}  # a text is hashed faster than an address
         is_multicast = settings.group is not None
         self.destinations = (settings.group,) if is_multicast else tuple(p.address for p in settings.peers)
         self._targets = [(destination, str(destination)) for destination in self.destinations]
@@ -48,7 +48,9 @@ class AdvertWriter:
         trailer, hmac = b"", self.settings.hmac
         for destination, target in self._targets:
             assert destination is not None
-            content = self._content(priority, destination)
+            content = self._contents.get((priority, target))
+            if content is None:
+                content = self._contents[priority, target] = self._encode(priority, destination)
             if hmac is not None and hmac.signs:
                 key = dict(hmac.keys)[hmac.active_key]
                 trailer = trailer or encode_trailer(content, self.source, hmac.active_key, key, sequence)
@@ -56,12 +58,6 @@ class AdvertWriter:
             if self.settings.family is Family.INET:
                 content = self._with_header(content, destination, sequence)
             yield content, target
-
-    def _content(self, priority: int, destination: Address) -> bytes:
-        known = self._contents.get((priority, destination))
-        if known is None:
-            known = self._contents[priority, destination] = self._encode(priority, destination)
-        return known
 
     def _encode(self, priority: int, destination: Address) -> bytes:
         settings = self.settings
