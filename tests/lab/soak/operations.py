@@ -252,7 +252,9 @@ def switch_forwarding_off(turn):
 
 @operation
 def lose_the_way_to_the_servers(turn):
-    """Replication and etcd take the same way."""
+    """Replication and etcd take the same way. The node removes the servers one by one, and meanwhile gives
+    their flows of UDP to those that are left."""
+    turn.lost_servers = {(server, "udp") for server in SERVERS}
     turn.site.bridge.ip(f"link set node{turn.n} down")
     turn.died_at = time.time()
     turn.wait_attracting()
