@@ -120,6 +120,9 @@ class Conntrack:
         resets, self._resets = self._resets, {}
         return resets
 
+    def read_doubted_resets(self):
+        return ()  # this model accepts every reset
+
     async def read_all(self):
         entries = _with_time_left(entry for entry in self.all() if entry.state == ESTABLISHED)
         used = [record for record, left in entries.items() if TIMEOUTS.is_used(record, left)]

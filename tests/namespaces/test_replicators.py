@@ -10,6 +10,7 @@ import select
 import socket
 import time
 from collections.abc import Iterator
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,7 @@ from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
-from keepalive_py.net import Family, Protocol
+from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.sessions.kernel import tracked
 from keepalive_py.sessions.replication import peer, replicator, rules, server, table
 from keepalive_py.sessions.replication.messages import (
@@ -41,6 +42,8 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
+from keepalive_py.wire import probes
+from keepalive_py.wire.tcp import ACK, RST
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 
@@ -408,3 +411,45 @@ def test_a_busy_connection_replaces_a_leftover_of_its_port_on_the_buddy(pair):
             within=TIMEOUT,
             what="the copy",
         )
+
+
+def send(outside, port, sequence, flags, *, as_server=False):
+    ends = ((SERVER, 80), (LOCAL, port)) if as_server else ((CLIENT, port), (VIP, 80))
+    sender, receiver = (Endpoint(ip_address(address), number) for address, number in ends)
+    with outside.call(socket.socket, type=socket.SOCK_RAW, proto=socket.IPPROTO_RAW) as raw:
+        raw.sendto(probes.segment(sender, receiver, sequence, flags), (str(receiver.address), 0))
+
+
+@pytest.fixture
+def outside(pair):
+    with contextlib.closing(Namespace("outside")) as namespace:
+        link(pair[0].namespace, "out", namespace, "out")
+        pair[0].namespace.ip("addr add 10.8.0.1/24 dev out", "route add default via 10.8.0.2")
+        pair[0].namespace.sysctl("net.ipv4.ip_forward", 1)
+        pair[0].namespace.output(
+            ["nft", "add table ip t; add chain ip t c { type nat hook prerouting priority 0; }"]
+        )
+        namespace.ip("addr add 10.8.0.2/24 dev out", "route add default via 10.8.0.1")
+        yield namespace
+
+
+def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere(pair, outside):
+    """The server's last packets took another way, so conntrack cannot tell that the RST is the right one."""
+    node, other = pair
+    reset, goes_on, silent = decode_records(4, records(3))
+    node.add(records(3))
+    with contextlib.closing(other.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+        kernel.send(changes.create(records(3), 4, other.table.timeouts.tcp[reset[-1]], 1))  # used there
+    for port in (1024, 1025, 1026):
+        send(outside, port, 1000, ACK)
+        send(outside, port, 1000, ACK, as_server=True)
+    for port in (1024, 1025):
+        send(outside, port, 1100, RST)
+    time.sleep(1.2)  # the kernel tells the age of an entry in whole seconds
+    send(outside, 1025, 1000, ACK)
+    assert held(node) == [reset, goes_on, silent]
+    node.table.close()
+    node.table = node.namespace.call(ConnectionTable)  # without the events
+    connect(pair)
+    for each in pair:
+        equal(lambda each=each: held(each), [goes_on, silent], within=TIMEOUT, what="the entries")

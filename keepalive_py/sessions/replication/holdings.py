@@ -49,6 +49,12 @@ class Timeouts:
         """A connection that had a packet in the last second is the newest of its port."""
         return record[0] == Protocol.TCP and self.is_used(record, left) and self.idle_time(record, left) <= 1
 
+    def has_doubted_reset(self, record: Record, left: int, age: float) -> bool:
+        """Return whether an entry is still established, and had no packet after a RST of this age. Kernels
+        differ in the time that they give it."""
+        given = (self.tcp[TCP_STATES.index("CLOSE")], self.unacknowledged)
+        return record[-1] == ESTABLISHED and any(full - ACK_TIME < left + age <= full + 0.1 for full in given)
+
     def idle_time(self, record: Record, left: int) -> float:
         """Return the seconds since the last packet, rounded up; infinity for a copy."""
         if record[0] != Protocol.TCP:

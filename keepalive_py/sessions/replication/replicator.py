@@ -69,7 +69,7 @@ class Replicator:
     can go on with `missed`."""
 
     def __init__(self, settings: Settings, table: ConnectionTable, missed: MissedEnds | None = None) -> None:
-        """Raise OSError if the certificate cannot be read."""
+        """Raises KernelError, and OSError, as when the certificate cannot be read."""
         connecting, listening = create_contexts(settings)
         self.settings = settings
         self.counters: Counter[str] = Counter(refused=0)
@@ -80,6 +80,8 @@ class Replicator:
         self._keeper = Keeper(table, self._pending, self.counters, self._local)
         self._disputed: list[Ends] = []  # those of the keeper, after the members have deleted their copies
         self._missed = missed or MissedEnds()
+        for ends, age in table.read_doubted_resets():
+            self._missed.add([ends], self._loop.time() - age)
         self._recent: deque[tuple[list[Ends], float]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._purge = asyncio.Event()

@@ -4,7 +4,8 @@
   connections (SYN floods) cause no work. The chain is one of NAT, which sees the first packet only.
 - It reports the packet by which a server ends a connection, and a client's RST: many in one message, and long
   before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
-  taken where they have the server's ends.
+  taken where they have the server's ends. The RST is also noted in a set, for a replicator that starts later:
+  an entry that sees one direction doubts it, and stays established.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
   The SYN is reported too, and dropped if the entry has another node's local address: no node would see the
   whole handshake, so none would copy the connection. We delete that entry, and the next SYN makes a new one.
@@ -36,6 +37,7 @@ UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = range(
 )  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
+RESET_TIME: Final = 30  # s for which a client's RST is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
@@ -45,6 +47,7 @@ HOOKS: Final = {
     "from_client": Hook("filter", objects.POSTROUTING, 110),  # after it
     "prerouting": Hook("filter", objects.PREROUTING, -150),
 }
+RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
 TCP: Final = rule.of_protocol(Protocol.TCP)
 LIMIT: Final = rule.within_rate(MAX_REPORTS)
 
@@ -65,7 +68,7 @@ def table(settings: Settings) -> Objects:
         "from_client": [
             _flags(0, SYN | RST) + ACCEPT,
             is_reply + ACCEPT,
-            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events),
+            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events + rule.jump("reset")),
             *_known(_flags(SYN, SYN), rule.jump("reopened")),
         ],
         "reopened": [
@@ -84,6 +87,7 @@ def table(settings: Settings) -> Objects:
         "ask": [ask, rule.DROP],
         "unknown": [],
         "unknown_reset": [],
+        "reset": [_add_resets(built, family) for family in Family],
     }
     for family in Family:
         for is_ours in _add_services(built, family, settings):
@@ -134,6 +138,12 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
         matches.append(rule.only(family, Protocol.TCP) + rule.load(*fields) + rule.is_in(name))
     local = (each for each in map(ip_network, settings.local_ranges) if str(each.version) == DIGIT[family])
     return [*matches[1:], *map(rule.goes_to, local)]
+
+
+def _add_resets(built: Objects, family: Family) -> bytes:
+    ends, name = rule.ENDS[family], RESETS[family]
+    built.sets[name] = Set(ends, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
+    return rule.only(family, Protocol.TCP) + rule.load(*ends[2:], *ends[:2]) + rule.keep_in(name, RESET_TIME)
 
 
 def _add_waiting(built: Objects, family: Family) -> list[bytes]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import math
 import os
 import socket
+import struct
 from collections.abc import AsyncIterator, Container, Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -26,8 +28,11 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 )
 from keepalive_py.kernel.codecs.conntrack_events import build_filter, decode_events
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, outcome
+from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel.raw_tcp import attach
+from keepalive_py.net import Protocol
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.holdings import (
@@ -110,6 +115,22 @@ class ConnectionTable:
     def read_resets(self) -> dict[Ends, int]:
         """Return the sequence numbers of resets that conntrack has not accepted."""
         return nflog.decode_sequences(self.resets.read_batch(LOG_BATCH_SIZE))
+
+    def read_doubted_resets(self) -> Iterator[tuple[Ends, float]]:
+        """Yield the server's ends of established entries whose last packet was a client's RST, with its age.
+        That shows only until they are prolonged. Raises KernelError, OSError."""
+        with contextlib.closing(NamedTable(rules.NAME)) as kernel:
+            for family, name in rules.RESETS.items():
+                size = LENGTH[family]
+                key, layout = struct.Struct(f"!{size}sH2x{size}sH2x"), ENDS_RECORDS[size]
+                ages = {
+                    layout.pack(Protocol.TCP, *key.unpack(each)): rules.RESET_TIME - left / 1000
+                    for each, left in kernel.expirations(name)
+                }
+                found = self.find(size, b"".join(ages))
+                for ends, (record, left) in zip(extract_server_ends(found), found.items(), strict=True):
+                    if ends in ages and self.timeouts.has_doubted_reset(record, left, ages[ends]):
+                        yield ends, ages[ends]
 
     async def read_all(self) -> AsyncIterator[tuple[list[Record], list[Record]]]:
         """Yield the established connections in batches: those that are used here, and copies. Other tasks run
