@@ -12,6 +12,7 @@ from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction, LogFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.control.webhooks import Post, Webhooks
+from keepalive_py.problem import Problem
 
 
 class ControlService(Component):
@@ -36,6 +37,9 @@ class ControlService(Component):
     def status(self) -> Mapping[str, Any]:
         """Return the state of each webhook."""
         return self.webhooks.status()
+
+    def problems(self) -> list[Problem]:
+        return [self.tcp.problem] if self.tcp.problem else []
 
     async def release(self, *, keep_table: bool) -> None:
         """Stop serving the API."""

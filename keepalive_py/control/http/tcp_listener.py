@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.control.backend import Backend
@@ -18,10 +18,13 @@ from keepalive_py.control.http.errors import ErrorFunction, LogFunction
 from keepalive_py.control.http.guesses import TokenAuthenticator
 from keepalive_py.control.http.tokens import BadTokens, Tokens, read_tokens
 from keepalive_py.control.http.unix_socket import load_server
+from keepalive_py.problem import Problem
 from keepalive_py.system.entropy import Deferred
 
 if TYPE_CHECKING:
     from keepalive_py.control.http.server import Server
+
+REMEDY: Final = "correct the files or the address of the block `control`, and reload"
 
 
 class TcpListener:
@@ -34,6 +37,7 @@ class TcpListener:
         self.block: ControlApi | None = None
         self.server: Server | None = None
         self.authenticator = TokenAuthenticator(Tokens([]), warn)
+        self.problem: Problem | None = None
         self._lock = asyncio.Lock()
         self._deferred = Deferred()
 
@@ -49,10 +53,13 @@ class TcpListener:
         async with self._lock:
             try:
                 await self._change(block)
+                self.problem = None
             except (OSError, ssl.SSLError, BadTokens) as error:
                 where = f" on {block.listen}" if block is not None else ""
                 effect = "; keeping the previous settings" if self.server is not None else ""
-                self.warn(f"Cannot serve the control API{where}: {describe(error)}{effect}")
+                what, why = f"Cannot serve the control API{where}", f"{describe(error)}{effect}"
+                self.warn(f"{what}: {why}")
+                self.problem = Problem("control_not_served", what, evidence=why, remedy=REMEDY)
             except Exception as error:  # the boundary: balancing does not need the API
                 self.internal_error("the control API on TCP", error)
 

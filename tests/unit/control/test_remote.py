@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 import socket
 import ssl
@@ -103,6 +104,16 @@ async def test_a_mistake_at_a_reload_locks_nobody_out(away: Away) -> None:
     assert "other users may access it" in away.warnings[-1]
     assert "keeping the previous settings" in away.warnings[-1]
     assert (await away.ask("GET", "/v1/status", READER)).status == 200
+
+
+async def test_a_mistake_is_a_problem_until_it_is_corrected(away):
+    os.chmod(away.block.tokens, 0o644)
+    await away.remote.configure(away.block)
+    assert away.remote.problem.kind == "control_not_served"
+    assert "other users may access it" in away.remote.problem.evidence
+    os.chmod(away.block.tokens, 0o600)
+    await away.remote.configure(away.block)
+    assert away.remote.problem is None
 
 
 async def test_a_missing_certificate_is_named(away: Away, tmp_path: Path) -> None:
