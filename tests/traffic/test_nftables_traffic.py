@@ -2,10 +2,11 @@
 
 import contextlib
 import json
+import signal
 import socket
 
 import pytest
-from lab.chain import CHECK, CLIENT, LOCAL, PORT, SERVERS, VIP, VIP2, ask, both, service
+from lab.chain import CHECK, CLIENT, LOCAL, POOLS, PORT, SERVERS, VIP, VIP2, ask, both, service
 
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, TABLE
 from keepalive_py.kernel.nft_table import NamedTable, has_table
@@ -212,6 +213,26 @@ def test_what_it_cannot_do_is_refused_for_that_service_with_the_reason(chain):
         assert reason in " ".join(chain.problems().values())
     with pytest.raises(ConnectionRefusedError):
         chain.connect(port=83)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"method": "DR"}, "cannot forward by DR"),
+        ({"each": "uthreshold 10"}, "has no uthreshold"),
+        ({"scheduler": "ovf"}, "has no scheduler ovf"),
+    ],
+)
+def test_a_reload_to_what_it_cannot_do_is_refused(chain, change, reason):
+    never_served = service(6, PORT, method="TUN", weights={"a": 1})
+    chain.run(never_served, service(4, PORT, weights={"a": 1}))
+    chain.daemon.config.write_text(POOLS + never_served + service(4, PORT, weights={"b": 1}, **change))
+    chain.daemon.child.send_signal(signal.SIGHUP)
+    refusal = eventually(lambda: chain.problems().get("reload_refused"), within=30, what=chain.daemon.tail)
+    assert reason in refusal
+    assert ask(chain.connect(port=PORT))[0] == "a"
+    chain.run(never_served, service(4, PORT, weights={"b": 1}))
+    assert ask(chain.connect(port=PORT))[0] == "b"
 
 
 def test_a_restart_writes_nothing_and_a_stop_leaves_nothing(chain):

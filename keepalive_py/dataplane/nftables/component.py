@@ -15,7 +15,12 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.nftables import FLOW_TABLE, NAME, flowtable
-from keepalive_py.dataplane.nftables.support import REMEDY, substitutions
+from keepalive_py.dataplane.nftables.support import (
+    REMEDY,
+    destination_refusal,
+    service_refusal,
+    substitutions,
+)
 from keepalive_py.dataplane.service_ownership import keys_of
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -23,7 +28,7 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import TableMissing
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.desired import slots
-from keepalive_py.plan.table import ServiceKey
+from keepalive_py.plan.table import Destination, ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
@@ -42,13 +47,21 @@ class NftablesOptions(Component):
         self._is_active = dataplane == NAME
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
+        self._config: Config | None = None
         self._of_config: list[Problem] = []
         self._problems: list[Problem] = []
         self._task: asyncio.Task[None] | None = None
         self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
 
+    async def reload_obstacle(self, config: Config) -> str:
+        """What the running configuration has already is no reason, as with errors."""
+        refusals = list(_refusals(config)) if self._is_active else []
+        known = set(_refusals(self._config)) if refusals and self._config else ()
+        return next((each for each in refusals if each not in known), "")
+
     async def configure(self, config: Config) -> None:
         await self._end_task()
+        self._config = config
         self._namespace = config.global_defs.net_namespace_ipvs
         self._has_balanced |= self._is_active and bool(config.virtual_servers)
         self._of_config = list(_substitutions(config)) if self._is_active else []
@@ -119,6 +132,21 @@ class NftablesOptions(Component):
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:
     return Problem("flowtable_unused", "the flowtable is not used", where, evidence, remedy)
+
+
+def _refusals(config: Config) -> Iterator[str]:
+    """Yield each service that the dataplane would refuse, or a server of it, with the reason."""
+    for vs in config.virtual_servers:
+        kinds = {(rs.forwarding, rs.uthreshold, rs.lthreshold): rs.endpoint for rs in vs.real_servers}
+        if vs.sorry_server is not None:
+            kinds[vs.sorry_server.forwarding, 0, 0] = vs.sorry_server.endpoint
+        of_servers = [
+            destination_refusal(Destination(endpoint, forwarding, 1, upper, lower), {})
+            for (forwarding, upper, lower), endpoint in kinds.items()
+        ]
+        for slot in slots(vs, config):
+            reasons = (service_refusal(slot.service), *of_servers)
+            yield from (f"{slot.service.key}: {reason}" for reason in reasons if reason)
 
 
 def _substitutions(config: Config) -> Iterator[Problem]:
