@@ -340,6 +340,26 @@ def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pa
     assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]
 
 
+@pytest.mark.parametrize("rival_time", [250, 800], ids=["used there", "a copy there"])
+def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair, rival_time):
+    flows = [Flow(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, port) for port in (80, 81)]
+    ours, rival = (RECORDS[4].pack(*flow, 0) for flow in flows)
+    for node, record, seconds in zip(pair, (ours, rival), (300, rival_time), strict=True):
+        with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+            kernel.send(changes.create(record, 4, seconds, 1))
+    pair[0].start()
+    time.sleep(replicator.RETRY_INTERVAL / 2)
+    pair[1].start()
+
+    def held_by_both():
+        first, second = (list(n.namespace.call(n.table.find, 4, *extract_ends([ours]))) for n in pair)
+        return first == second and first
+
+    agreed = eventually(held_by_both, within=TIMEOUT, what="one translation")
+    assert agreed == [ours] or (agreed, rival_time) == ([rival], 250)
+    eventually(lambda: all(node.status().is_copied for node in pair), within=TIMEOUT, what="the copies")
+
+
 @contextlib.contextmanager
 def connection(node):
     """Yield both sockets of a real connection whose destination is translated."""

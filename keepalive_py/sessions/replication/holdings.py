@@ -46,8 +46,9 @@ class Timeouts:
         return left > self.copy if record[0] == Protocol.TCP else left < MAX_UDP_TIME
 
     def is_busy(self, record: Record, left: int) -> bool:
-        """A connection that had a packet in the last second is the newest of its port."""
-        return record[0] == Protocol.TCP and self.is_used(record, left) and self.idle_time(record, left) <= 1
+        """A connection that had a packet in the last second is the newest of its port. The time of a flow of
+        UDP tells only that it is used. If two nodes use one differently, it has lost its server already."""
+        return self.is_used(record, left) and self.idle_time(record, left) <= 1
 
     def has_doubted_reset(self, record: Record, left: int, age: float) -> bool:
         """Return whether an entry is still established, and had no packet after a RST of this age. Kernels

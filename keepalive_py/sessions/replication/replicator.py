@@ -89,7 +89,7 @@ class Replicator:
         self._virtual = {address for address, _, _ in settings.services}
         self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
-        self._refused: set[Ends] = set()  # by the buddy
+        self._refused: set[Ends] = set()  # by a member that should keep them
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._copy_all = asyncio.Event()
         self._peers = [
@@ -344,7 +344,7 @@ class Replicator:
         elif kind is Kind.OURS:
             self._keeper.add(size, body)
         elif kind is Kind.REFUSED:
-            if peer is self._buddy:
+            if body and keeps_copies(body[0], is_buddy=peer is self._buddy):
                 self._refused.update(decode_ends(size, body))
         elif found := self._keeper.add(size, body)[0]:
             self.counters["found"] += found
