@@ -34,7 +34,7 @@ def eventually(
             raise LabError(f"not within {within:g} s: {what if isinstance(what, str) else what()}")
         time.sleep(every)
         now = time.monotonic()
-        seconds += min(now - last, MAX_TICK)
+        seconds += min(now - last, max(MAX_TICK, every))
         last = now
 
 

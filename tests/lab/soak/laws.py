@@ -15,6 +15,7 @@ MAX_UDP_YOUTH = 3.5  # s: conntrack waits 2 s and for the next datagram
 MAX_UDP_PAUSE = 0.65  # s between two datagrams
 FORGET_TIME = 5.0  # s after its end by which no node has a connection
 LINGER_TIME = 3.0  # s for which only the node that saw an end knows of it
+RENEWAL_TIME = 0.6  # s until a copy is back that a late report about the port's last use has deleted
 MAX_GROWTH = 1.05  # of memory, between the second and the last quarter of a run
 VERSIONS, MAX_VERSION_KEYS = "/keepalive_py_versions/", 100  # the history in etcd: two keys for each of 50
 
@@ -47,13 +48,22 @@ def wrong_holdings(site, traffic, turns):
         if each is not traffic.latest[port] or each.kind in ("udp", "unused") or each.error:
             continue
         is_busy = not each.ended and each.began < before - FORGET_TIME and each.answered > before - 1
-        if is_busy and len(entries) < 2 and not any(may_cost(turn, each) for turn in turns[-5:]):
-            yield f"only {list(entries)} hold the open {each}"
+        if is_busy and len(entries) < 2 and not any(has_ended_it(turn, each) for turn in turns[-5:]):
+            time.sleep(RENEWAL_TIME)
+            holders = [n for n in NODES if port in site.established(n)]
+            if len(holders) < 2 and not each.ended:
+                yield f"only {holders} hold the open {each}"
         for n, entry in entries.items() if 0 < each.ended < before - FORGET_TIME else ():
             history = traffic.history[port]
             next_uses = [*(later.began for later in history[1:]), math.inf]
             if not any(may_be_left(*pair, entry, turns) for pair in zip(history, next_uses, strict=False)):
                 yield f"node{n} holds the closed {each} {entry}"
+
+
+def has_ended_it(turn, connection):
+    """A connection can outlive the removal of its server, by a copy on a node that removes it later."""
+    was_removed = connection.server in turn.lost_servers and connection.began < turn.ended
+    return was_removed or may_cost(turn, connection)
 
 
 def may_be_left(connection, next_use, entry, turns):
@@ -80,6 +90,8 @@ def may_cost(turn, connection):
         return False
     if {connection.server, (connection.server, connection.kind)} & turn.lost_servers:
         return True
+    if turn.lost_servers and not connection.server and "Connect call failed" in connection.error:
+        return True  # by the dead server
     youth = MAX_UDP_YOUTH if connection.kind == "udp" else MAX_YOUTH
     if turn.died_at and connection.began > turn.died_at - youth:
         return True

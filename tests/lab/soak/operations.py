@@ -244,6 +244,8 @@ def lose_a_node(turn):
 
 @operation
 def switch_forwarding_off(turn):
+    """A reset that the node does not forward is reported only when its entry expires."""
+    turn.misses_ends = True
     turn.node.namespace.sysctl("net.ipv4.ip_forward", 0)
     turn.wait_attracting()
     turn.wait_problem("forwarding_off")
