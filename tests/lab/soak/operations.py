@@ -197,8 +197,8 @@ def kill_the_replication(turn):
 def stop_and_withdraw(turn):
     """As when systemd gives up. The others fetch what they lack from the buddy."""
     with turn.new_daemon():
-        turn.node.shell("systemctl stop keepalive-py")
         stopped_at = time.time()
+        turn.node.shell("systemctl stop keepalive-py")
         turn.node.shell("systemctl start keepalive-py-withdraw")
         turn.wait_attracting()
         turn.died_at = stopped_at
