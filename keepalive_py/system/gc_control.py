@@ -31,11 +31,10 @@ _loads = count(1)
 
 @contextlib.contextmanager
 def gc_frozen_after() -> Iterator[None]:
-    """Freeze the objects that the body creates. Recent garbage is collected first, not to freeze it too."""
-    thaw = next(_loads) % THAW_INTERVAL == 0
-    if thaw:
+    """Freeze the objects that the body creates. Garbage is collected first, not to freeze it too."""
+    if next(_loads) % THAW_INTERVAL == 0:
         gc.unfreeze()
-    gc.collect(2 if thaw else 1)  # the oldest generation takes 25 ms with 10,000 checks
+    gc.collect()
     gc.disable()
     try:
         yield
