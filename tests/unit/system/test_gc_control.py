@@ -41,6 +41,15 @@ def test_what_was_under_way_at_a_reload_is_freed_some_reloads_later() -> None:
     assert seen() is None
 
 
+def test_old_garbage_is_not_frozen():
+    finished = Request()
+    seen = weakref.ref(finished)
+    gc.collect()  # which moves it to the oldest generation
+    del finished
+    with gc_frozen_after():
+        assert seen() is None
+
+
 def test_what_was_made_is_frozen_and_the_collector_goes_on() -> None:
     gc.unfreeze()
     with gc_frozen_after():
