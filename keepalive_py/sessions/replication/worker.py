@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import sys
 from collections.abc import Collection
 from pathlib import Path
@@ -40,6 +41,7 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
         if running is not None:
             await cancel_and_wait([running])
         running = asyncio.create_task(replicate(channel, settings, missed), name="session replication")
+        gc.collect()  # the last replicator has cycles, and buffers of megabytes
     if running is not None:
         await cancel_and_wait([running])
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
