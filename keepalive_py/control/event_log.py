@@ -16,15 +16,16 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.aliases.names import FORMER_KINDS
+from keepalive_py.health.events import CheckReported, Event, ServerEvent
+from keepalive_py.health.messages import event_messages
+from keepalive_py.health.messages.event_fields import fields, kind
+from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.printable import printable
 from keepalive_py.system.switch_interval import TimeSlice
-
-if TYPE_CHECKING:
-    from keepalive_py.health.events import Event
 
 MAX_ENTRIES: Final = 4096
 MAX_CHANGES: Final = 8  # for each server
@@ -52,8 +53,6 @@ class Entry:
     def kind(self) -> str:
         if self._event is None:
             return str(self._fields["kind"])
-        from keepalive_py.health.messages.event_fields import kind
-
         return kind(type(self._event).__name__)
 
     @property
@@ -84,9 +83,6 @@ class Entry:
 
 def render(event: Event) -> Json:
     """Return the fields of an event, with keepalived's log line as text, or one of our own."""
-    from keepalive_py.health.messages import event_messages
-    from keepalive_py.health.messages.event_fields import fields
-
     values = fields(event)
     words = [
         values["kind"].replace("_", " "),
@@ -109,11 +105,6 @@ class EventLog:
         self._added = asyncio.Event()
 
     def add(self, events: Iterable[Event]) -> None:
-        # A node that only runs VRRP has no such events.
-        from keepalive_py.health.events import CheckReported, ServerEvent
-        from keepalive_py.health.messages.event_fields import kind
-        from keepalive_py.health.messages.names import rs_name, vs_name
-
         at = self.clock()
         for event in events:
             if isinstance(event, CheckReported):  # only triggers a mail

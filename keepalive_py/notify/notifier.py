@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo
 from keepalive_py.dataclasses import replace
+from keepalive_py.health.messages import event_messages
 from keepalive_py.notify.fifo import Fifo, FifoError
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, LaunchFailed, NotifyScripts, Running
@@ -69,8 +70,6 @@ class Notifier(Component):
                 self._open_fifo(settings)
 
     def on_events(self, events: Sequence[Event]) -> None:
-        from keepalive_py.health.messages import event_messages  # VRRP has no events
-
         for event in events:
             self._write_to_fifos(event)
             script = event_messages.script(event)
@@ -93,8 +92,6 @@ class Notifier(Component):
             self._close_fifo(settings)
 
     def _write_to_fifos(self, event: Event) -> None:
-        from keepalive_py.health.messages import event_messages
-
         if self.fifos and (line := event_messages.fifo_line(event)) is not None:
             for settings, fifo in self.fifos.items():
                 if settings != self.settings.vrrp_notify_fifo:
@@ -111,8 +108,6 @@ class Notifier(Component):
             self.mailer.send(MailMessage(subject, body, self.wall_time()))
 
     def _send_mail(self, event: Event) -> None:
-        from keepalive_py.health.messages import event_messages
-
         text = event_messages.mail(event, self.settings, self.settings.router_id or os.uname().nodename)
         if text is not None:
             self.mailer.send(MailMessage(text.subject, text.body, self.wall_time()))
