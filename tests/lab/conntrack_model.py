@@ -51,7 +51,7 @@ class Conntrack:
         self.forget_events()
 
     def forget_events(self):
-        self._events, self._unknown, self._resets, self.reopened = Events([], [], []), set(), {}, []
+        self._events, self._unknown, self._resets, self.reopened = Events([], [], [], []), set(), {}, []
 
     # ------------------------------------------------------------ packets
 
@@ -87,8 +87,10 @@ class Conntrack:
 
     def destroy(self, entry):
         self._remove(entry)
-        if entry.reports_expiry and entry.state != ESTABLISHED:
-            self._events.abandoned.append(entry.ends[1])
+        if entry.reports_expiry:
+            (self._events.lost if entry.state == ESTABLISHED else self._events.abandoned).append(
+                entry.ends[1]
+            )
 
     def all(self):
         return [
@@ -105,7 +107,7 @@ class Conntrack:
     # ------------------------------------------------------------ ConnectionTable
 
     async def read_events(self, virtual):
-        events, self._events = self._events, Events([], [], [])
+        events, self._events = self._events, Events([], [], [], [])
         return events, False
 
     def read_packets(self):

@@ -213,9 +213,10 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
 
     ours = encode(VIP)
     node.cause_events(ours + encode(socket.inet_aton("198.51.100.1")))
-    (opened, _, ended), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
+    (opened, _, ended, deleted), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
     assert sorted(ended) == sorted(extract_server_ends(each for each in ours if each[-1] != established))
+    assert not deleted
     assert not lost
 
 
@@ -473,3 +474,17 @@ def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere
     connect(pair)
     for each in pair:
         equal(lambda each=each: held(each), [goes_on, silent], within=TIMEOUT, what="the entries")
+
+
+def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(pair):
+    node, buddy = pair
+    used, copy = decode_records(4, records(2))
+    with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+        kernel.send(changes.create(used, 4, node.table.timeouts.tcp[used[-1]], 1))
+    node.add(copy)
+    connect(pair)
+    time.sleep(2 * replicator.BATCH_TIME + node.settings.copy_after)  # it was reported as new
+    received = buddy.count("received")
+    buddy.namespace.output(["conntrack", "-U", "-d", "192.0.2.10", "-t", "1"])
+    eventually(lambda: used in held(buddy) and buddy.count("received") > received, within=TIMEOUT, what="it")
+    assert held(buddy) == [used]

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, locate_attributes
-from keepalive_py.kernel.codecs.conntrack import ASSURED, SUBSYSTEM
+from keepalive_py.kernel.codecs.conntrack import ASSURED, SUBSYSTEM, TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
     DELETE,
     PROTOINFO,
@@ -49,9 +49,12 @@ def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
 
 def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
     """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
-    Connections without ports are skipped."""
+    Connections without ports are skipped, and established ones that a program has deleted."""
     for event, records in decode_groups(events, _find_layout):
-        yield HEADER.unpack_from(event)[1] == SUBSYSTEM << 8 | DELETE, records[0][-1], records
+        _, kind, _, _, sender = HEADER.unpack_from(event)
+        is_end, state = kind == SUBSYSTEM << 8 | DELETE, records[0][-1]
+        if not (is_end and sender and TCP_STATES[state] == "ESTABLISHED"):
+            yield is_end, state, records
 
 
 def _find_layout(event: bytes) -> Layout | None:
@@ -64,7 +67,7 @@ def _find_layout(event: bytes) -> Layout | None:
     _, server, local = _locate_ends(reply, ADDRESS_SIZES[length])
     details, details_length = attributes.get(PROTOINFO, (0, 0))
     state = details + STATE_OFFSET if details_length > STATE_OFFSET else ZERO_OFFSET
-    headers = expand((TYPE_OFFSET, 2), (original, 2), (details, ATTRIBUTE.size))
+    headers = expand((TYPE_OFFSET, 2), (PORT_OFFSET, 4), (original, 2), (details, ATTRIBUTE.size))
     return Layout([*headers, protocol, state], [protocol, *client, *virtual, *local, *server, state])
 
 

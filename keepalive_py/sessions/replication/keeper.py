@@ -5,6 +5,7 @@ The methods raise ValueError, KeyError or struct.error for a malformed message.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Container
 from itertools import chain
@@ -26,7 +27,7 @@ from keepalive_py.sessions.replication.table import ConnectionTable
 
 class Keeper:
     """`disputed` are the server's ends of connections that are used here although a member has reported
-    their end. Their copies are gone, and have to be made again."""
+    their end or its loss. Their copies are gone, and have to be made again."""
 
     def __init__(
         self, table: ConnectionTable, pending: PendingChanges, counters: Counter[str], local: Container[bytes]
@@ -59,6 +60,11 @@ class Keeper:
         found = list(self.table.find(size, ends))
         self._pending.share(extract_server_ends(found))
         return found
+
+    def renew(self, size: int, ends: bytes) -> None:
+        """Have those copied again that are used here. Copies would renew each other for ever."""
+        used = holdings.split_by_use(self.table.find(size, ends), self.table.timeouts, math.inf)[1]
+        self.disputed += extract_server_ends(used)
 
     def end(self, size: int, ends: bytes) -> None:
         """Take a member's report of ends, which is LINGER_TIME old. This node may have used them again: with

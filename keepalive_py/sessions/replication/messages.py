@@ -37,6 +37,7 @@ class Kind(enum.IntEnum):
     STALE = 7  # ends of connections whose copies are to go. For members that sent no WELCOME
     OPENED = 8  # like COPY, for new connections. They replace others with their ends
     ENDED_BEFORE = 9  # seconds, and ends of connections that are over unless they had a packet since
+    LOST = 10  # ends of entries that the kernel has dropped: copy again those that are in use
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several

@@ -152,6 +152,7 @@ class Replicator:
                 self._pending.share([*extract_server_ends(self._missed.discard(events.opened)), *reopened])
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
+                self._send_to_all(encode_records(Kind.LOST, events.lost))
                 self._forget_guests(reopened, spared=())
                 disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
                 self._copy_again(disputed)
@@ -167,7 +168,7 @@ class Replicator:
 
     def _send_changes(self, due: float) -> None:
         """Tell all members of the connections that have ended or begun: any of them may have an entry."""
-        opened, closed, abandoned = self._pending.take(due)
+        opened, closed, abandoned, _ = self._pending.take(due)
         self.counters["ended"] += len(closed) + len(abandoned)
         self._send_to_all(encode_records(Kind.ENDED, closed))
         self._forget_guests(closed, spared=CLOSED_STATES)

@@ -120,6 +120,8 @@ class ReplicationServer:
             self._keeper.end(size, body)
         elif kind == Kind.ENDED_BEFORE:
             self._keeper.forget_idle(size, body[TIME.size :], TIME.unpack_from(body)[0])
+        elif kind == Kind.LOST:
+            self._keeper.renew(size, body)
         elif kind == Kind.STALE:
             self._keeper.forget_idle(size, body, math.inf)
         return ()

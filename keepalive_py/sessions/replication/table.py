@@ -88,6 +88,7 @@ class ConnectionTable:
         opened: list[Record] = []
         closed: list[Ends] = []
         abandoned: list[Ends] = []
+        lost: list[Ends] = []
         queues = (self._ended, self._reset, self._events)
         overflows = sum(each.overflows for each in queues)
         # These are read first, so the event of their begin is in the queue already.
@@ -99,10 +100,10 @@ class ConnectionTable:
             for is_end, state, records in decode_events(datagrams):
                 if not is_end and state in OPEN_STATES:
                     opened += select_destinations(records, virtual)
-                # Others were removed by an operator or ran out of time, and may be used on another node.
-                elif is_end and state != ESTABLISHED:
-                    abandoned += extract_server_ends(select_destinations(records, virtual))
-        return Events(opened, closed, abandoned), sum(each.overflows for each in queues) > overflows
+                elif is_end:
+                    ends = extract_server_ends(select_destinations(records, virtual))
+                    (lost if state == ESTABLISHED else abandoned).extend(ends)
+        return Events(opened, closed, abandoned, lost), sum(each.overflows for each in queues) > overflows
 
     def read_packets(self) -> set[Ends]:
         """Return the ends of packets that belong to no known connection."""

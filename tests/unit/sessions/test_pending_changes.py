@@ -14,7 +14,7 @@ def ends(port: int) -> Ends:
     return ENDS_RECORDS[4].pack(6, bytes(4), 80, bytes(4), port)
 
 
-NOTHING = ([], [], [])
+NOTHING = Events([], [], [])
 
 
 def test_only_connections_that_last_are_copied() -> None:
@@ -25,9 +25,9 @@ def test_only_connections_that_last_are_copied() -> None:
 
     assert pending.exclude_new([entry(1), entry(4)]) == [entry(4)]
     assert pending.take(11.9) == NOTHING
-    assert pending.take(12.0) == ([entry(1)], [], [])
+    assert pending.take(12.0) == Events([entry(1)], [], [])
     assert pending.exclude_new([entry(1), entry(3)]) == [entry(1)]
-    assert pending.take(13.0) == ([entry(3)], [], [])
+    assert pending.take(13.0) == Events([entry(3)], [], [])
     assert pending.take(100.0) == NOTHING
 
 
@@ -35,7 +35,7 @@ def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
     pending = PendingChanges(2.0)
     pending.update(Events(closed=[ends(1)], abandoned=[ends(2)]), now=10.0)
     assert pending.take(10.0 + LINGER_TIME / 2) == NOTHING
-    assert pending.take(10.0 + LINGER_TIME) == ([], [ends(1)], [ends(2)])
+    assert pending.take(10.0 + LINGER_TIME) == Events([], [ends(1)], [ends(2)])
 
 
 def test_a_member_that_asked_for_a_young_connection_learns_of_its_end() -> None:
@@ -43,14 +43,14 @@ def test_a_member_that_asked_for_a_young_connection_learns_of_its_end() -> None:
     pending.update(Events([entry(1), entry(2)]), now=10.0)
     pending.share([ends(1)])
     pending.update(Events(closed=[ends(1), ends(2)]), now=10.1)
-    assert pending.take(100.0) == ([], [ends(1)], [])
+    assert pending.take(100.0) == Events([], [ends(1)], [])
 
 
 def test_an_end_is_not_sent_when_its_ports_are_in_use_again() -> None:
     pending, missed = PendingChanges(0.0), MissedEnds()
     pending.update(Events(closed=[ends(1)]), now=10.0)
     pending.update(Events([entry(1)]), now=10.1)
-    assert pending.take(100.0) == ([entry(1)], [], [])
+    assert pending.take(100.0) == Events([entry(1)], [], [])
     missed.add([ends(1), ends(2)], 10.5)
     missed.discard([entry(1)])
     assert missed.by_time() == {10.75: [ends(2)]}
