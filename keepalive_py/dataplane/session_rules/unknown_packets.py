@@ -1,7 +1,7 @@
 """Packets for a local address that is routed to the node, and on none of its interfaces. Pure.
 
 Those of a session have the client's address when they are forwarded. The others would go back to the router,
-and to and fro until their TTL ends.
+and to and fro until their TTL ends. That includes the answers to the doctor's probes, which conntrack knows.
 
 A segment that conntrack finds invalid may be a stray one of a live session, which a reset would end. Without
 a session, a FIN or SYN is invalid, too; it gets a reset unless the session may be on another node.
@@ -25,7 +25,7 @@ def table(addresses: Collection[Address], ranges: Collection[Network] | None) ->
     """`ranges`: the local addresses of all nodes, None without session replication."""
     built = Objects()
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
-    rules = [rule.lacks_bits(rule.STATE, rule.STATE_NEW | rule.STATE_INVALID) + rule.ACCEPT]
+    rules = [rule.has_bits(rule.STATUS, rule.STATUS_SNAT | rule.STATUS_DNAT) + rule.ACCEPT]
     for family in sorted(set(map(family_of, addresses))):
         name, destination = f"local{DIGIT[family]}", rule.DESTINATION[family]
         built.sets[name] = Set((destination,))
