@@ -17,6 +17,7 @@ import pytest
 
 from keepalive_py.config.blocks.session_replication import PORT
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.session_rules import unknown_packets
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
 from keepalive_py.kernel.codecs.conntrack_changes import (
@@ -40,10 +41,11 @@ from keepalive_py.sessions.replication.messages import (
     decode_records,
     join_records,
 )
+from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.wire import probes
-from keepalive_py.wire.tcp import ACK, RST
+from keepalive_py.wire.tcp import ACK, RST, SYN
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 
@@ -72,8 +74,8 @@ class Node:
         self.namespace.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)
         self.table = self.namespace.call(ConnectionTable)
 
-    def start(self) -> None:
-        self.replicator = self.namespace.call(Replicator, self.settings, self.table)
+    def start(self, missed=None) -> None:
+        self.replicator = self.namespace.call(Replicator, self.settings, self.table, missed)
         self.namespace.run(self.replicator.start())
 
     def add(self, entries: bytes) -> None:
@@ -488,3 +490,44 @@ def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(
     buddy.namespace.output(["conntrack", "-U", "-d", "192.0.2.10", "-t", "1"])
     eventually(lambda: used in held(buddy) and buddy.count("received") > received, within=TIMEOUT, what="it")
     assert held(buddy) == [used]
+
+
+@pytest.mark.parametrize("pause", [0, 0.5], ids=["unread", "held back"])
+def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pause):
+    node, other = pair
+    node.add(records(1))
+    with contextlib.closing(other.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+        kernel.send(changes.create(records(1), 4, other.table.timeouts.tcp[records(1)[-1]], 1))  # used there
+    send(outside, 1024, 1000, ACK)
+    send(outside, 1024, 1000, ACK, as_server=True)
+    missed = MissedEnds()
+    node.start(missed)
+    send(outside, 1024, 1100, RST)
+    node.namespace.call(node.replicator._keeper.add, 4, records(1))  # a member copies all that it has
+    time.sleep(pause)
+    node.namespace.run(node.replicator.close())
+    node.table.close()
+    node.table = node.namespace.call(ConnectionTable)
+    node.start(missed)
+    other.start()
+    equal(lambda: held(node) + held(other), [], within=TIMEOUT, what="the entries")
+
+
+def test_the_answer_to_a_probe_from_a_local_address_is_not_sent_back_to_the_router(pair, outside):
+    node = pair[0].namespace
+    local, server = Endpoint(ip_address(LOCAL), 1024), Endpoint(ip_address(SERVER), 80)
+    with contextlib.closing(NamedTable("unknown", str(node.path))) as kernel:
+        kernel.keep(unknown_packets.table([local.address], ()))
+    outside.ip(f"addr add {server.address}/32 dev out")
+    outside.sysctl("net.ipv4.ip_forward", 1)
+    with (
+        outside.call(socket.create_server, (str(server.address), 80)),
+        node.call(socket.socket, type=socket.SOCK_RAW, proto=socket.IPPROTO_RAW) as raw,
+        node.call(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x800)) as arrivals,
+    ):
+        outside.sysctl("net.ipv4.conf.all.accept_local", 1)
+        raw.sendto(probes.segment(local, server, 1, SYN), (str(server.address), 0))
+        answers = []
+        while select.select([arrivals], [], [], 0.3 if answers else TIMEOUT)[0]:
+            answers += filter(None, [probes.parse_reply(arrivals.recv(100))])
+    assert len(answers) == 1

@@ -107,7 +107,7 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
         if not is_open(record) or (same and not is_open(same) and not are_new):
             continue
         if same and is_open(same):
-            if not timeouts.is_used(same, held[same]):
+            if timeouts.idle_time(same, held[same]) == math.inf:  # else the time tells of its last packet
                 changes.prolong.append(record)
         elif are_new or ((rivals or record[0] == Protocol.UDP) and not any(map(is_open, rivals))):
             changes.delete += ends

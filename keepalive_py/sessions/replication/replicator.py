@@ -117,6 +117,7 @@ class Replicator:
         self._loop.remove_reader(self._table.packets)
         self._loop.remove_reader(self._table.resets)
         self._send_changes(math.inf)
+        self._note_missed()  # the members may be closing too
         for peer in self._peers:
             peer.close()
         self._server.close()
@@ -175,7 +176,7 @@ class Replicator:
         for size, body in join_records(abandoned):
             self._end_everywhere(size, body, QUIET_TIME)
         # A member may be gone for SILENCE_LIMIT before that is noticed.
-        self._recent.append(([*closed, *abandoned], self._loop.time() - LINGER_TIME))
+        self._recent.append(([*closed, *abandoned], min(due - LINGER_TIME, self._loop.time())))
         if not self._are_all_connected():
             self._note_missed()
         self._copy(opened, are_new=True)
