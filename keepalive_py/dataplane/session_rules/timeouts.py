@@ -30,8 +30,6 @@ UNREPLIED, REPLIED = 1, 2
 # The kernel's settings for these states, below net.netfilter.nf_conntrack_tcp_timeout_.
 TCP_SETTINGS: Final = {
     ESTABLISHED: "established",
-    RETRANSMITTED: "max_retrans",
-    UNACKNOWLEDGED: "unacknowledged",
     FIN_WAIT: "fin_wait",
     CLOSE_WAIT: "close_wait",
 }
@@ -42,7 +40,9 @@ def for_udp(seconds: int) -> Timeouts:
 
 
 def for_tcp(ipvs: LvsTimeouts, settings: dict[int, int]) -> Timeouts:
-    """Return the kernel's `settings`, raised to those of IPVS."""
+    """Return the kernel's `settings`, raised to those of IPVS. An entry that awaits an acknowledgement lasts
+    like any other: with the time of IPVS, session replication would take it for a copy."""
+    settings = settings | dict.fromkeys((RETRANSMITTED, UNACKNOWLEDGED), settings[ESTABLISHED])
     seconds = (
         (state, max(value, ipvs.tcpfin if state in (FIN_WAIT, CLOSE_WAIT) else ipvs.tcp))
         for state, value in settings.items()
@@ -79,7 +79,8 @@ def table(
     if not direct_sets:
         return built
     at_once = Timeouts(Protocol.TCP, ((SYN_SENT, 0),))
-    brief = Timeouts(Protocol.TCP, tuple((state, DIRECT_TIMEOUT) for state in (SYN_SENT, *TCP_SETTINGS)))
+    states = (SYN_SENT, RETRANSMITTED, UNACKNOWLEDGED, *TCP_SETTINGS)
+    brief = Timeouts(Protocol.TCP, tuple((state, DIRECT_TIMEOUT) for state in states))
     rules = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
     for kind in (kind for kind in KINDS.values() if Protocol.TCP in kind.protocols):  # in the order of IPVS
         key = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet)
