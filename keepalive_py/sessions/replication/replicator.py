@@ -116,6 +116,8 @@ class Replicator:
         """Copy what was held back, and disconnect."""
         self._loop.remove_reader(self._table.packets)
         self._loop.remove_reader(self._table.resets)
+        for step in range(1, round(LINGER_TIME / BATCH_TIME) + 1):  # so that each end keeps its time
+            self._send_changes(self._loop.time() + step * BATCH_TIME)
         self._send_changes(math.inf)
         self._note_missed()  # the members may be closing too
         for peer in self._peers:
