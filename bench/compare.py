@@ -6,7 +6,7 @@ It prints the tables of check_costs.py, with the programs together and alone, an
 The last table has the CPU time of starts, reloads and `-t`, the memory, and the longest pause of the checks
 during a reload; there the programs run alternately. CPU time and memory (PSS) include child processes.
 
-With 10,000 real servers it takes minutes, because a reload of keepalived 2.2.7 does.
+It runs the keepalived of PATH. With 2.2.7 and 10,000 real servers it takes minutes, because its reloads do.
 
 Where the kernel has IPVS (in tests/kernel/boot, as root) both use it. Elsewhere keepalive-py keeps its table
 in memory, and cc(1) builds bench/ipvs_standin.c, which answers keepalived instead of IPVS. `--real-time`
