@@ -222,6 +222,16 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
     assert not lost
 
 
+def test_the_removal_of_a_closed_entry_is_not_the_end_of_the_connection_that_replaces_it(pair):
+    node = pair[0]
+    node.cause_events([records(1, "TIME_WAIT")])
+    with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
+        other.send(changes.create(records(1), 4, 100, 1))
+        other.send(changes.prolong(records(1), 4, 100, 1))
+    events, _ = node.namespace.run(node.table.read_events({VIP}))
+    assert (events.opened, events.abandoned) == ([records(1)], [])
+
+
 def test_other_tasks_run_while_events_are_read(pair: Pair) -> None:
     """A member that answers no pings counts as dead, and all connections are copied again."""
     node, count = pair[0], 2 * table.EVENT_BATCH_SIZE

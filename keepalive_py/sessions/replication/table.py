@@ -89,6 +89,7 @@ class ConnectionTable:
         closed: list[Ends] = []
         abandoned: list[Ends] = []
         lost: list[Ends] = []
+        expired: list[Ends] = []
         queues = (self._ended, self._reset, self._events)
         overflows = sum(each.overflows for each in queues)
         # These are read first, so the event of their begin is in the queue already.
@@ -102,7 +103,9 @@ class ConnectionTable:
                     opened += select_destinations(records, virtual)
                 elif is_end:
                     ends = extract_server_ends(select_destinations(records, virtual))
-                    (lost if state == ESTABLISHED else abandoned).extend(ends)
+                    (lost if state == ESTABLISHED else expired if state else abandoned).extend(ends)
+        if expired:  # a SYN removes the closed entry of its ports
+            abandoned += set(expired).difference(extract_server_ends(opened))
         return Events(opened, closed, abandoned, lost), sum(each.overflows for each in queues) > overflows
 
     def read_packets(self) -> set[Ends]:
