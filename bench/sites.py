@@ -2,7 +2,8 @@
 
 The program runs on the first processor. The servers, and all that the kernel does to receive packets, run on
 the second. On loopback, or on a veth pair that is not steered, a program would pay for the servers' TCP as
-well. This needs root, two processors, cc(1) and the headers of OpenSSL.
+well. With one processor, as in tests/kernel/boot, CPU times mean nothing. This needs root, cc(1) and the
+headers of OpenSSL.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from typing import Any, NamedTuple
 from keepalive_py.lab.namespace import Namespace, link
 
 HERE = Path(__file__).resolve().parent
-OWN_CPU, FAR_CPU = sorted(os.sched_getaffinity(0))[:2]
+CPUS = sorted(os.sched_getaffinity(0))[:2]
+OWN_CPU, FAR_CPU = CPUS[0], CPUS[-1]
 FIRST_PORT = 7000
 POOL_SIZE = 10  # real servers of a virtual server
 HEALTHY, VICTIMS = "10.64.0.0/12", "10.80.0.0/12"
@@ -127,7 +129,8 @@ class Site:
         )
         for number, side in enumerate((self.near, self.far), 1):
             side.ip(f"address add 192.0.2.{number}/24 dev cable", "link set cable txqueuelen 20000")
-            side.output(["unshare", "--mount", "sh", "-c", steer])
+            if FAR_CPU != OWN_CPU:
+                side.output(["unshare", "--mount", "sh", "-c", steer])
         self.near.ip("route add 10.64.0.0/10 via 192.0.2.2")
         self.far.ip(*(f"route add local {network} dev lo" for network in (HEALTHY, VICTIMS)))
         self.far.sysctl("net.core.somaxconn", 60000)
