@@ -68,7 +68,7 @@ def table(settings: Settings) -> Objects:
         "from_client": [
             _flags(0, SYN | RST) + ACCEPT,
             is_reply + ACCEPT,
-            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events + rule.jump("reset")),
+            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events + rule.jump("note_reset")),
             *_known(_flags(SYN, SYN), rule.jump("reopened")),
         ],
         "reopened": [
@@ -87,7 +87,7 @@ def table(settings: Settings) -> Objects:
         "ask": [ask, rule.DROP],
         "unknown": [],
         "unknown_reset": [],
-        "reset": [_add_resets(built, family) for family in Family],
+        "note_reset": [_add_resets(built, family) for family in Family],
     }
     for family in Family:
         for is_ours in _add_services(built, family, settings):
