@@ -231,7 +231,7 @@ def test_a_node_with_only_vrrp_sleeps_and_loads_the_rest_when_it_is_needed(pair)
         assert not [fd for fd in Path(f"/proc/{vrrp_pid(node)}/fd").iterdir() if ".pid" in str(fd.resolve())]
     assert instances(b)[0]["statistics"]["advert_rcvd"] >= 10
 
-    a.configure(instance(FAST)(150) + SERVICE)
+    a.configure(instance(FAST)(150) + SERVICE.replace("DR", "NAT"))
     a.daemon._call_and_wait(a.daemon.reload, "Reload complete")
     assert "keepalive_py.diagnosis" in a.daemon.log.read_text()
     assert a.daemon.status()["services"]["total"] == 1
