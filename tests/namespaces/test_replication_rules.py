@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 
 import pytest
 from lab import firewall
@@ -21,7 +22,9 @@ def test_they_return_after_a_flush(tmp_path):
 
         def listed():
             is_there = rules.NAME in firewall.tables(chain.node)
-            return is_there and chain.node.output(["nft", f"list table inet {rules.NAME}"])
+            return is_there and re.sub(
+                ".* expires .*\n", "", chain.node.output(["nft", f"list table inet {rules.NAME}"])
+            )
 
         chain.run(f"session_replication {{\n{lines}}}\n", service())
         written = eventually(listed, within=60, what=chain.daemon.tail)

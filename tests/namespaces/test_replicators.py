@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from ipaddress import ip_address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -33,7 +34,7 @@ from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.sessions.kernel import tracked
-from keepalive_py.sessions.replication import peer, replicator, rules, server, table
+from keepalive_py.sessions.replication import peer, replicator, rules, server, table, worker
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
     Settings,
@@ -44,6 +45,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
+from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.wire import probes
 from keepalive_py.wire.tcp import ACK, RST, SYN
 
@@ -541,3 +543,33 @@ def test_the_answer_to_a_probe_from_a_local_address_is_not_sent_back_to_the_rout
         while select.select([arrivals], [], [], 0.3 if answers else TIMEOUT)[0]:
             answers += filter(None, [probes.parse_reply(arrivals.recv(100))])
     assert len(answers) == 1
+
+
+def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair, outside, monkeypatch):
+    """It gets an entry then, and its sender a RST, which would end a connection that another node has."""
+    monkeypatch.setattr(rules, "WAIT_TIME", 1)
+    node = pair[0]
+    node.table.close()
+
+    @contextlib.contextmanager
+    def replication():
+        channel = Mock()
+        task = node.namespace.call(
+            asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds())
+        )
+        eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
+        yield
+        node.namespace.run(cancel_and_wait([task]))
+
+    def passes():
+        send(outside, 1024, 1000, ACK)
+        time.sleep(0.1)
+        return "sport=1024 dport=80" in node.namespace.output(["conntrack", "-L"])
+
+    with replication():
+        assert not passes()
+    time.sleep(rules.HEARTBEAT_TIME + 0.2)
+    assert not passes()
+    with replication():
+        assert not passes()
+        eventually(passes, within=TIMEOUT, what="the packet that nobody knows")

@@ -26,7 +26,7 @@ DATA_REGISTER: Final = REGISTER + 8  # behind a key of up to 32 bytes
 ADD, UPDATE, DELETE = range(3)  # what a packet does to an element
 SNAT, DNAT = 0, 1
 # The numbers of nft(8) for data types. It needs them to list the sets.
-TYPE_INTEGER, TYPE_PORT, TYPE_MARK, TYPE_INTERFACE, TYPE_DIRECTION = 4, 13, 19, 20, 27
+TYPE_FAMILY, TYPE_INTEGER, TYPE_PORT, TYPE_MARK, TYPE_INTERFACE, TYPE_DIRECTION = 2, 4, 13, 19, 20, 27
 TYPE_ADDRESS: Final = {Family.INET: 7, Family.INET6: 8}
 STATUS_SNAT: Final = 1 << 4  # IPS_SRC_NAT
 STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
@@ -171,6 +171,10 @@ def _within(address: Mapping[Family, Field], prefix: IPv4Network | IPv6Network) 
 
 def is_in(name: str) -> bytes:
     return expression("lookup", set=name, sreg=REGISTER)
+
+
+def is_not_in(name: str) -> bytes:
+    return expression("lookup", set=name, sreg=REGISTER, flags=1)
 
 
 def look_up(name: str, register: int = REGISTER) -> bytes:

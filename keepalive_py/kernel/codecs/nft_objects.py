@@ -191,6 +191,10 @@ class TableCodec:
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
         return self._elements(nft.DELETE_ELEMENT, name, dict.fromkeys(keys, MEMBER))
 
+    def flush(self, name: str) -> bytes:
+        """Encode the removal of all elements of a set."""
+        return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name), NLM_F_ACK)
+
     def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
         frames = map(_around_key, map(len, elements), elements.values())
         return self._listed(kind, name, list(map(bytes.join, elements, frames)))

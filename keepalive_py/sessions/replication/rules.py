@@ -12,6 +12,7 @@
 - A packet that belongs to no known connection is dropped for WAIT_TIME and reported, so that we can fetch the
   connection from another node. If nobody knows it, later packets pass, and the sender gets a RST as usual.
   They are known by their sequence number, since the next connection with the same ports needs asking, too.
+  While the replicator's heartbeat is missing, nobody can ask, so they are dropped for up to AWAY_TIME.
 
 Otherwise only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
 """
@@ -37,6 +38,9 @@ UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = range(
 )  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
+HEARTBEAT_PORT: Final = 9  # of UDP, on the loopback interface: "discard"
+HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
+AWAY_TIME: Final = 600  # s after which it is not waited for any longer
 RESET_TIME: Final = 30  # s for which a client's RST is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
@@ -48,7 +52,10 @@ HOOKS: Final = {
     "prerouting": Hook("filter", objects.PREROUTING, -150),
 }
 RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
+ASKED: Final = {family: f"asked{DIGIT[family]}" for family in Family}  # sets of segments
 TCP: Final = rule.of_protocol(Protocol.TCP)
+LOOPBACK: Final = 1  # its index in each namespace
+FAMILY: Final = rule.FAMILY._replace(type=rule.TYPE_FAMILY)
 LIMIT: Final = rule.within_rate(MAX_REPORTS)
 
 
@@ -80,6 +87,7 @@ def table(settings: Settings) -> Objects:
             rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
             _flags(SYN, SYN | ACK) + ACCEPT,
             _flags(RST, RST) + ACCEPT,
+            _add_heartbeat(built),
             # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
             *((TCP + is_proxied + ask, is_proxied + ACCEPT) if settings.proxied else ()),
             TCP + rule.jump("unknown"),
@@ -146,8 +154,17 @@ def _add_resets(built: Objects, family: Family) -> bytes:
     return rule.only(family, Protocol.TCP) + rule.load(*ends[2:], *ends[:2]) + rule.keep_in(name, RESET_TIME)
 
 
+def _add_heartbeat(built: Objects) -> bytes:
+    beat = rule.has_number(rule.INPUT_INTERFACE, LOOPBACK) + rule.of_protocol(Protocol.UDP)
+    beat += rule.load(rule.DESTINATION_PORT) + rule.compare(HEARTBEAT_PORT.to_bytes(2))
+    for name, seconds in (("running", HEARTBEAT_TIME), ("expected", AWAY_TIME)):
+        built.sets[name] = Set((FAMILY,), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
+        beat += rule.load(FAMILY) + rule.keep_in(name, seconds)
+    return beat + rule.DROP
+
+
 def _add_waiting(built: Objects, family: Family) -> list[bytes]:
-    waiting, asked, ends = f"waiting{DIGIT[family]}", f"asked{DIGIT[family]}", rule.ENDS[family]
+    waiting, asked, ends = f"waiting{DIGIT[family]}", ASKED[family], rule.ENDS[family]
     segment = (*ends[:2], rule.DESTINATION_PORT, rule.SEQUENCE)  # nft(8) lists no key of more parts
     for name, fields in ((waiting, ends), (asked, segment)):
         built.sets[name] = Set(fields, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
@@ -157,8 +174,10 @@ def _add_waiting(built: Objects, family: Family) -> list[bytes]:
         + rule.load(*ends)
         + rule.keep_in(waiting, WAIT_TIME)
     )
+    is_away = rule.load(FAMILY) + rule.is_in("expected") + rule.load(FAMILY) + rule.is_not_in("running")
     rules = (
         rule.load(*ends) + rule.is_in(waiting) + rule.jump("ask"),
+        rule.load(*segment) + rule.is_in(asked) + is_away + rule.jump("ask"),
         rule.load(*segment) + rule.is_in(asked) + ACCEPT,
         note + rule.jump("ask"),
     )

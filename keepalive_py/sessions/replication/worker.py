@@ -14,6 +14,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
+from keepalive_py.sessions.replication.heartbeat import Heartbeat
 from keepalive_py.sessions.replication.messages import Settings, Status, Stop, join_records
 from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
@@ -65,9 +66,13 @@ async def replicate(channel: Channel, settings: Settings, missed: MissedEnds) ->
                 replicator = Replicator(
                     settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
                 )
+                heartbeat = stack.enter_context(contextlib.closing(Heartbeat()))
                 try:
                     await replicator.start()
+                    # Their packets may have come while nobody could ask.
+                    kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
                     while True:
+                        heartbeat.send()
                         channel.send(replicator.status())
                         await asyncio.sleep(STATUS_INTERVAL)
                         if kernel.repair():
