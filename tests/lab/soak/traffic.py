@@ -175,6 +175,8 @@ class Traffic:
             else:
                 if connection.server not in (0, server):
                     raise OSError(f"moved to server {server}")
+                if not connection.server:  # the datagrams before this one have left no entry
+                    connection.began = time.time()
                 connection.server, connection.answered = server, time.time()
             if not await self._pause(connection, life, pause):
                 return
