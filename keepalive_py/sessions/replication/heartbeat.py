@@ -22,7 +22,8 @@ class Heartbeat:
     def send(self) -> None:
         for loopback, sender in self._senders.items():
             with contextlib.suppress(OSError):
-                sender.sendto(b"", socket.MSG_DONTWAIT, (loopback, HEARTBEAT_PORT))
+                sender.connect((loopback, HEARTBEAT_PORT))  # so that its port is open to no other host
+                sender.send(b"", socket.MSG_DONTWAIT)
 
     def close(self) -> None:
         for sender in self._senders.values():
