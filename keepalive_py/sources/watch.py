@@ -101,7 +101,7 @@ class FileWatch:
         count. `read`: the time when reading began, in nanoseconds of Unix time: a file without a mark
         that changed since then may have been read half-written."""
         self._patterns = tuple(dict.fromkeys(map(os.path.abspath, patterns)))
-        self._seen = _signature(self._patterns)
+        self._seen = _signature(pattern for pattern in self._patterns if pattern not in self._marked)
         for pattern in self._patterns:
             if pattern in self._marked:
                 self._seen |= self._marked[pattern]

@@ -146,6 +146,20 @@ async def test_a_change_while_the_files_are_read_is_told(watched: Watched, file:
     await watched.change()
 
 
+@pytest.mark.parametrize("has_others", [False, True])
+async def test_a_file_that_joins_a_pattern_while_the_files_are_read_is_told(watched, file, has_others):
+    pattern = str(file.with_name("*.part"))
+    if has_others:
+        file.with_name("old.part").write_text("read\n")
+    watched.watch.configure([pattern])
+
+    watched.watch.mark()
+    file.with_name("new.part").write_text("came after the pattern was expanded\n")
+    watched.watch.configure([pattern])
+
+    await watched.change()
+
+
 async def test_a_new_file_that_changes_while_it_is_read_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
     old, half = file.with_name("old"), file.with_name("half")
