@@ -21,4 +21,5 @@ def require_laws(*words: str) -> None:
         text=True, timeout=1800, check=False,
     )  # fmt: skip
     print(done.stdout)
-    assert done.returncode == 0, "a reload differs from a fresh start: see the output"
+    violations = [line for line in done.stdout.splitlines() if line.startswith("    ")]
+    assert done.returncode == 0, "\n".join(["a reload differs from a fresh start:", *violations])
