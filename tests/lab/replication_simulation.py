@@ -370,7 +370,7 @@ class World:
             task.result()
 
 
-def simulate(seed):
+def simulate(seed, history=World.run):
     """Raise Violation."""
     world, log = World(seed), mock.NonCallableMock(guard=lambda what: contextlib.nullcontext())
     with (
@@ -383,7 +383,7 @@ def simulate(seed):
         asyncio.Runner(loop_factory=Loop) as runner,
     ):
         try:
-            runner.run(world.run())
+            runner.run(history(world))
         except Violation as violation:
             story, time = "; ".join(world.story), runner.get_loop().time()
             raise Violation(f"seed {seed}, at {time:.2f}: {violation}\nafter {story}") from None

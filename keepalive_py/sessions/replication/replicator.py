@@ -263,8 +263,8 @@ class Replicator:
         for size, body in join_records(closed):
             records = decode_records(size, body)
             for record, ends in zip(records, extract_server_ends(records), strict=True):
-                if closed[record] < math.inf:
-                    self._missed.add([ends], self._loop.time() - closed[record])
+                if closed[record] < math.inf:  # rounded up: the last packet must not seem to follow the end
+                    self._missed.add([ends], self._loop.time() - max(closed[record] - 1, 0))
             self._send_to_all(encode_records(Kind.FIND, extract_ends(records)))
             await asyncio.sleep(PURGE_PAUSE)
 

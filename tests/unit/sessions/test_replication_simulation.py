@@ -1,13 +1,14 @@
 """Replication keeps its laws in generated histories, which notice when one of its rules is taken away."""
 
+import asyncio
 from collections import Counter
 from unittest import mock
 
 import pytest
 from lab.conntrack_model import ESTABLISHED, Conntrack
-from lab.replication_simulation import CLIENT, VIP, Violation, simulate
+from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Violation, simulate
 
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.sessions.replication import holdings, replicator
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import Kind
@@ -18,6 +19,32 @@ from keepalive_py.sessions.replication.replicator import Replicator
 @pytest.mark.parametrize("seed", [*range(5), 74])
 def test_the_laws_hold(seed):
     simulate(seed)
+
+
+@pytest.mark.parametrize("tenths", range(10))
+@pytest.mark.parametrize("is_restart", [True, False])
+def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths, is_restart):
+    """The kernel gives times in whole seconds. Either the node that saw the reset was away, or the other."""
+
+    async def history(world):
+        owner, buddy, *_ = world.nodes
+        for node in world.nodes:
+            await node.start()
+        await asyncio.sleep(SETTLE_TIME)
+        record = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, owner.local, 2000, bytes((10, 3, 0, 11)), 80, 0)
+        owner.kernel.open(record[:-1])
+        await asyncio.sleep(1)
+        await (away := buddy if is_restart else owner).stop()
+        await asyncio.sleep(tenths / 10)
+        assert owner.kernel.forward(*extract_server_ends([record]))
+        assert buddy.kernel.forward(*extract_ends([record]), "RST")
+        await asyncio.sleep(3 + tenths / 13)
+        await away.start()
+        await asyncio.sleep(2)
+        assert owner.kernel.all() == []
+
+    with mock.patch.object(replicator, "PURGE_PAUSE", 0.5):  # as on a busy node
+        simulate(0, history)
 
 
 def tell_only_the_buddy_of_ends(self, messages):
