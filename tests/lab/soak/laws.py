@@ -70,7 +70,10 @@ def may_be_left(connection, next_use, entry, turns):
     """A lost connection has no end, and an end is lost with a node that has not told the others yet. Its next
     daemon finds the end in the kernel, unless the port was used again by then."""
     is_copy = int(entry.split()[2]) <= MAX_COPY_TIME
-    return bool(connection.error) or any(
+    removals = (turn for turn in turns if turn.lost_servers and turn.began < connection.ended)
+    if connection.error or (is_copy and any(has_ended_it(turn, connection) for turn in removals)):
+        return True  # a client that only sends its reset does not notice the loss of its server
+    return any(
         (turn.died_at or (turn.misses_ends and (is_copy or next_use < turn.ended)))
         and turn.began - LINGER_TIME < connection.ended < turn.ended
         for turn in turns
