@@ -217,10 +217,11 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
 
     ours = encode(VIP)
     node.cause_events(ours + encode(socket.inet_aton("198.51.100.1")))
-    (opened, _, ended, deleted), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
+    (opened, _, ended, dropped, deleted), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
     assert sorted(ended) == sorted(extract_server_ends(each for each in ours if each[-1] != established))
-    assert not deleted
+    assert sorted(deleted) == sorted(extract_server_ends(each for each in ours if each[-1] == established))
+    assert not dropped
     assert not lost
 
 
@@ -573,3 +574,31 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
     with replication():
         assert not passes()
         eventually(passes, within=TIMEOUT, what="the packet that nobody knows")
+
+
+def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair, outside, monkeypatch):
+    """The other member still has it, and the connection goes on with that copy."""
+    monkeypatch.setattr(rules, "WAIT_TIME", 3)
+    (node, other), channel = pair, Mock()
+    node.table.close()
+    other.start()
+    task = node.namespace.call(asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds()))
+
+    def entry_after_a_packet():
+        send(outside, 1024, 1000, ACK)
+        time.sleep(0.1)
+        return node.namespace.output(["conntrack", "-L", "-p", "tcp", "--dport", "80"])
+
+    try:
+        other.add(records(1))
+        eventually(lambda: "10.200.1.1" in entry_after_a_packet(), within=TIMEOUT, what="the connection")
+        node.namespace.output(["tc", "qdisc", "add", "dev", "peer", "root", "pfifo", "limit", "0"])
+        eventually(lambda: not channel.send.call_args.args[0].buddy, within=TIMEOUT, what="the loss")
+        node.namespace.output(["conntrack", "-D", "-p", "tcp", "--dport", "80"])
+        assert not entry_after_a_packet()
+        time.sleep(rules.WAIT_TIME + 1)
+        assert not entry_after_a_packet()
+        node.namespace.output(["tc", "qdisc", "del", "dev", "peer", "root"])
+        assert "10.200.1.1" in eventually(entry_after_a_packet, within=TIMEOUT, what="the copy")
+    finally:
+        node.namespace.run(cancel_and_wait([task]))

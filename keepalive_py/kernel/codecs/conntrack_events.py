@@ -26,6 +26,7 @@ TYPE_OFFSET, PORT_OFFSET = 4, 12  # in the header
 ZERO_OFFSET: Final = HEADER.size + 1  # the version of nfnetlink, which is 0
 STATE_OFFSET: Final = 12  # in PROTOINFO: the first attribute in the nest of the protocol
 FIND_ATTRIBUTE: Final = 0xFFFFF00C  # SKF_AD_OFF + SKF_AD_NLATTR
+DELETED: Final = -1
 
 
 def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
@@ -49,12 +50,11 @@ def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
 
 def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
     """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
-    Connections without ports are skipped, and established ones that a program has deleted."""
+    Established ones that a program has deleted have the state DELETED. Those without ports are skipped."""
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
         is_end, state = kind == SUBSYSTEM << 8 | DELETE, records[0][-1]
-        if not (is_end and sender and TCP_STATES[state] == "ESTABLISHED"):
-            yield is_end, state, records
+        yield is_end, DELETED if is_end and sender and TCP_STATES[state] == "ESTABLISHED" else state, records
 
 
 def _find_layout(event: bytes) -> Layout | None:

@@ -1,5 +1,5 @@
-"""Tells the rules that a replicator runs. Datagrams do that, since a changed set would make every owner of a
-table compare it again."""
+"""Tells the rules that a replicator can ask. Datagrams do that, since a changed set would make every owner of
+a table compare it again."""
 
 from __future__ import annotations
 

@@ -17,12 +17,14 @@ MAX_MISSED: Final = 200_000  # connections, 25 MB
 class Events(NamedTuple):
     """Connections that were established, those that the server has closed, and those that were reset by the
     client or have expired. The last may be alive: anybody can send a reset, and a flow can move. `lost` are
-    established ones that the kernel has dropped, as IPVS does when it forgets an earlier use of the port."""
+    established ones that the kernel has dropped, as IPVS does when it forgets an earlier use of the port;
+    `deleted` those that a program has removed."""
 
     opened: Sequence[Record] = ()
     closed: Sequence[Ends] = ()
     abandoned: Sequence[Ends] = ()
     lost: Sequence[Ends] = ()
+    deleted: Sequence[Ends] = ()
 
 
 class MissedEnds:

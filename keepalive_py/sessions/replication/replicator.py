@@ -50,6 +50,7 @@ from keepalive_py.sessions.replication.pending import (
     PendingChanges,
 )
 from keepalive_py.sessions.replication.resets import send_resets
+from keepalive_py.sessions.replication.rules import FORGET_TIME
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -89,6 +90,7 @@ class Replicator:
         self._virtual = {address for address, _, _ in settings.services}
         self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
+        self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
         self._refused: set[Ends] = set()  # by a member that should keep them
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._copy_all = asyncio.Event()
@@ -131,6 +133,15 @@ class Replicator:
         self._copy_all.set()
         self._purge.set()
 
+    @property
+    def waits_for_members(self) -> bool:
+        """A node that is cut off takes its real servers for dead, and deletes their connections. These go on
+        elsewhere, so their packets must get no reset before a member could be asked."""
+        return self._buddy is None and self._answered_at() < self._lost_at > self._loop.time() - FORGET_TIME
+
+    def _answered_at(self) -> float:
+        return max((peer.confirmed_at for peer in self._peers), default=-math.inf)
+
     def status(self) -> Status:
         needed = math.inf if self._refused else max(self._copied_at, self._loop.time() - SILENCE_LIMIT)
         return Status(
@@ -156,6 +167,8 @@ class Replicator:
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
                 self._send_to_all(encode_records(Kind.LOST, events.lost))
+                if (events.lost or events.deleted) and self._lost_at < self._answered_at():
+                    self._lost_at = self._loop.time()
                 self._forget_guests(reopened, spared=())
                 disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
                 self._copy_again(disputed)
@@ -171,7 +184,7 @@ class Replicator:
 
     def _send_changes(self, due: float) -> None:
         """Tell all members of the connections that have ended or begun: any of them may have an entry."""
-        opened, closed, abandoned, _ = self._pending.take(due)
+        opened, closed, abandoned, *_ = self._pending.take(due)
         self.counters["ended"] += len(closed) + len(abandoned)
         self._send_to_all(encode_records(Kind.ENDED, closed))
         self._forget_guests(closed, spared=CLOSED_STATES)
@@ -252,7 +265,9 @@ class Replicator:
             with log.guard("deleting old copies"):
                 await self._compare_closed()
                 await self._delete_missed()
-                await asyncio.sleep(EXCHANGE_TIME)
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self._purge.wait(), EXCHANGE_TIME)
+                    continue  # the member is back already, or another has gone
                 await self._delete_missed()
                 if self._are_all_connected() and not self._purge.is_set():
                     self._missed.clear()

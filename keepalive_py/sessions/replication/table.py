@@ -26,7 +26,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
-from keepalive_py.kernel.codecs.conntrack_events import build_filter, decode_events
+from keepalive_py.kernel.codecs.conntrack_events import DELETED, build_filter, decode_events
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, outcome
 from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
@@ -89,7 +89,9 @@ class ConnectionTable:
         closed: list[Ends] = []
         abandoned: list[Ends] = []
         lost: list[Ends] = []
+        deleted: list[Ends] = []
         expired: list[Ends] = []
+        by_state = {0: abandoned, ESTABLISHED: lost, DELETED: deleted}  # of an entry that is gone
         queues = (self._ended, self._reset, self._events)
         overflows = sum(each.overflows for each in queues)
         # These are read first, so the event of their begin is in the queue already.
@@ -103,10 +105,11 @@ class ConnectionTable:
                     opened += select_destinations(records, virtual)
                 elif is_end:
                     ends = extract_server_ends(select_destinations(records, virtual))
-                    (lost if state == ESTABLISHED else expired if state else abandoned).extend(ends)
+                    by_state.get(state, expired).extend(ends)
         if expired:  # a SYN removes the closed entry of its ports
             abandoned += set(expired).difference(extract_server_ends(opened))
-        return Events(opened, closed, abandoned, lost), sum(each.overflows for each in queues) > overflows
+        has_overflowed = sum(each.overflows for each in queues) > overflows
+        return Events(opened, closed, abandoned, lost, deleted), has_overflowed
 
     def read_packets(self) -> set[Ends]:
         """Return the ends of packets that belong to no known connection."""

@@ -69,10 +69,13 @@ async def replicate(channel: Channel, settings: Settings, missed: MissedEnds) ->
                 heartbeat = stack.enter_context(contextlib.closing(Heartbeat()))
                 try:
                     await replicator.start()
-                    # Their packets may have come while nobody could ask.
-                    kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
+                    could_ask = False
                     while True:
-                        heartbeat.send()
+                        if can_ask := not replicator.waits_for_members:
+                            if not could_ask:  # their packets may have come meanwhile
+                                kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
+                            heartbeat.send()
+                        could_ask = can_ask
                         channel.send(replicator.status())
                         await asyncio.sleep(STATUS_INTERVAL)
                         if kernel.repair():

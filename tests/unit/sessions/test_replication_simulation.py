@@ -12,13 +12,63 @@ from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, 
 from keepalive_py.sessions.replication import holdings, replicator
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import Kind
+from keepalive_py.sessions.replication.peer import SILENCE_LIMIT
 from keepalive_py.sessions.replication.pending import PendingChanges
 from keepalive_py.sessions.replication.replicator import Replicator
+from keepalive_py.sessions.replication.rules import FORGET_TIME
 
 
 @pytest.mark.parametrize("seed", [*range(5), 74])
 def test_the_laws_hold(seed):
     simulate(seed)
+
+
+async def open_one_connection(world):
+    """Return the node that has it, the one with its copy, and the connection."""
+    owner, buddy, *_ = world.nodes
+    for node in world.nodes:
+        await node.start()
+    await asyncio.sleep(SETTLE_TIME)
+    record = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, owner.local, 2000, bytes((10, 3, 0, 11)), 80, 0)
+    owner.kernel.open(record[:-1])
+    await asyncio.sleep(1)
+    return owner, buddy, record
+
+
+def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        await asyncio.sleep(1.8)
+        await buddy.stop()
+        await asyncio.sleep(0.6)
+        assert buddy.kernel.all()
+        await buddy.start()
+        await asyncio.sleep(1)
+        assert buddy.kernel.all() == []
+
+    simulate(0, history)
+
+
+@pytest.mark.parametrize("loses_an_entry", [True, False])
+def test_a_node_that_is_cut_off_waits_for_the_members_if_it_has_lost_an_entry(loses_an_entry):
+    async def history(world):
+        owner, _, _ = await open_one_connection(world)
+        for seconds in (10, FORGET_TIME + 5):
+            world.cut_off = owner.address
+            await asyncio.sleep(1)
+            if loses_an_entry:
+                owner.kernel.destroy(*owner.kernel.all())
+            await asyncio.sleep(SILENCE_LIMIT)
+            assert owner.replicator.waits_for_members == loses_an_entry
+            await asyncio.sleep(seconds)
+            assert owner.replicator.waits_for_members == (loses_an_entry and seconds < FORGET_TIME)
+            world.cut_off = ""
+            await asyncio.sleep(SETTLE_TIME)
+            assert not owner.replicator.waits_for_members
+            assert owner.kernel.all()
+
+    simulate(0, history)
 
 
 @pytest.mark.parametrize("tenths", range(10))
@@ -27,13 +77,7 @@ def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths,
     """The kernel gives times in whole seconds. Either the node that saw the reset was away, or the other."""
 
     async def history(world):
-        owner, buddy, *_ = world.nodes
-        for node in world.nodes:
-            await node.start()
-        await asyncio.sleep(SETTLE_TIME)
-        record = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, owner.local, 2000, bytes((10, 3, 0, 11)), 80, 0)
-        owner.kernel.open(record[:-1])
-        await asyncio.sleep(1)
+        owner, buddy, record = await open_one_connection(world)
         await (away := buddy if is_restart else owner).stop()
         await asyncio.sleep(tenths / 10)
         assert owner.kernel.forward(*extract_server_ends([record]))
