@@ -578,7 +578,6 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
 
 def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair, outside, monkeypatch):
     """The other member still has it, and the connection goes on with that copy."""
-    monkeypatch.setattr(rules, "WAIT_TIME", 3)
     (node, other), channel = pair, Mock()
     node.table.close()
     other.start()
@@ -592,6 +591,7 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
     try:
         other.add(records(1))
         eventually(lambda: "10.200.1.1" in entry_after_a_packet(), within=TIMEOUT, what="the connection")
+        eventually(lambda: channel.send.call_args.args[0].buddy, within=TIMEOUT, what="the buddy")
         node.namespace.output(["tc", "qdisc", "add", "dev", "peer", "root", "pfifo", "limit", "0"])
         eventually(lambda: not channel.send.call_args.args[0].buddy, within=TIMEOUT, what="the loss")
         node.namespace.output(["conntrack", "-D", "-p", "tcp", "--dport", "80"])
