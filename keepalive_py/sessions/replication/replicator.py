@@ -266,7 +266,8 @@ class Replicator:
                 await self._compare_closed()
                 await self._delete_missed()
                 with contextlib.suppress(TimeoutError):
-                    await asyncio.wait_for(self._purge.wait(), EXCHANGE_TIME)
+                    async with asyncio.timeout(EXCHANGE_TIME):
+                        await self._purge.wait()
                     continue  # the member is back already, or another has gone
                 await self._delete_missed()
                 if self._are_all_connected() and not self._purge.is_set():

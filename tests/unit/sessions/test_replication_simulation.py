@@ -5,7 +5,7 @@ from collections import Counter
 from unittest import mock
 
 import pytest
-from lab.conntrack_model import ESTABLISHED, Conntrack
+from lab.conntrack_model import ESTABLISHED, Conntrack, now
 from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Violation, simulate
 
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
@@ -46,6 +46,22 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
         await buddy.start()
         await asyncio.sleep(1)
         assert buddy.kernel.all() == []
+
+    simulate(0, history)
+
+
+def test_a_replicator_closes_at_once_when_a_member_changes_just_then():
+    """Otherwise its tasks can outlive the table."""
+
+    async def history(world):
+        owner, _, _ = await open_one_connection(world)
+        owner.replicator.start_over()
+        await asyncio.sleep(1)
+        owner.replicator.start_over()
+        await asyncio.sleep(0)
+        before = now()
+        await owner.stop()
+        assert now() == before
 
     simulate(0, history)
 
