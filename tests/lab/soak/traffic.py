@@ -137,6 +137,7 @@ class Traffic:
         loop, ending = asyncio.get_running_loop(), self._chance.choice(("client", "server", "reset"))
         async with asyncio.timeout(TIMEOUT):
             await loop.sock_connect(sock, (connection.address, 80))
+        connection.began = time.time()  # its first SYN may have met a leftover
         await self._request(sock, connection)
         while await self._pause(connection, life, pause):
             await self._request(sock, connection)
