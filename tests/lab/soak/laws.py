@@ -62,15 +62,15 @@ def wrong_holdings(site, traffic, turns):
 
 def has_ended_it(turn, connection):
     """A connection can outlive the removal of its server, by a copy on a node that removes it later."""
-    was_removed = connection.server in turn.lost_servers and connection.began < turn.ended
-    return was_removed or may_cost(turn, connection)
+    has_met_it = connection.began < turn.ended and turn.began < (connection.ended or math.inf)
+    return (has_met_it and connection.server in turn.lost_servers) or may_cost(turn, connection)
 
 
 def may_be_left(connection, next_use, entry, turns):
     """A lost connection has no end, and an end is lost with a node that has not told the others yet. Its next
     daemon finds the end in the kernel, unless the port was used again by then."""
     is_copy = int(entry.split()[2]) <= MAX_COPY_TIME
-    removals = (turn for turn in turns if turn.lost_servers and turn.began < connection.ended)
+    removals = (turn for turn in turns if turn.lost_servers)
     if connection.error or (is_copy and any(has_ended_it(turn, connection) for turn in removals)):
         return True  # a client that only sends its reset does not notice the loss of its server
     return any(

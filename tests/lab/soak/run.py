@@ -73,13 +73,13 @@ class Run:
     def judge_connections(self):
         failed = self.traffic.failed[self.judged :]
         self.judged += len(failed)
-        self.note(f"lost {each}" for each in failed if not any(laws.may_cost(t, each) for t in self.turns))
+        self.note(f"lost {c}" for c in failed if not any(laws.has_ended_it(t, c) for t in self.turns))
         self.note(laws.wrong_holdings(self.site, self.traffic, self.turns))
 
     def summarize(self):
         failed, quarter = self.traffic.failed, len(self.samples) // 4
         removals = [turn for turn in self.turns if turn.lost_servers]
-        dead = sum(any(laws.may_cost(turn, each) for turn in removals) for each in failed)
+        dead = sum(any(laws.has_ended_it(turn, each) for turn in removals) for each in failed)
         self.say(f"{len(self.turns)} operations, {len(self.wrong)} violations")
         self.say(f"{len(failed)} of {self.traffic.count} connections failed, {dead} with their server")
         for name in self.samples[0] if quarter else ():
