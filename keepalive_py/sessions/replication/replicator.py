@@ -57,6 +57,7 @@ from keepalive_py.system import log
 from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
+RECENT_BATCHES: Final = round(2 * SILENCE_LIMIT / BATCH_TIME)  # a member is gone before that is noticed
 MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
 EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
 PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
@@ -83,7 +84,7 @@ class Replicator:
         self._missed = missed or MissedEnds()
         for ends, age in table.read_doubted_resets():
             self._missed.add([ends], self._loop.time() - age)
-        self._recent: deque[tuple[list[Ends], float]] = deque(maxlen=round(2 * SILENCE_LIMIT / BATCH_TIME))
+        self._recent: deque[tuple[list[Ends], float, Sequence[Record]]] = deque(maxlen=RECENT_BATCHES)
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._purge = asyncio.Event()
         self._server = ReplicationServer(settings, listening, self._keeper, self.counters)
@@ -190,8 +191,7 @@ class Replicator:
         self._forget_guests(closed, spared=CLOSED_STATES)
         for size, body in join_records(abandoned):
             self._end_everywhere(size, body, QUIET_TIME)
-        # A member may be gone for SILENCE_LIMIT before that is noticed.
-        self._recent.append(([*closed, *abandoned], min(due - LINGER_TIME, self._loop.time())))
+        self._recent.append(([*closed, *abandoned], min(due - LINGER_TIME, self._loop.time()), opened))
         if not self._are_all_connected():
             self._note_missed()
         self._copy(opened, are_new=True)
@@ -254,7 +254,9 @@ class Replicator:
 
     def _note_missed(self) -> None:
         while self._recent:
-            self._missed.add(*self._recent.popleft())
+            ended, ended_at, opened = self._recent.popleft()
+            self._missed.add(ended, ended_at)
+            self._missed.discard(opened)  # an earlier end would delete their copies
 
     async def _purge_repeatedly(self) -> None:
         """Delete the entries of connections whose end a member has missed. It copies them on when it returns,

@@ -50,6 +50,24 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
     simulate(0, history)
 
 
+@pytest.mark.parametrize("rest", [1, 2.5, 4])
+def test_the_end_of_a_connection_is_not_repeated_after_the_next_one_was_copied(rest):
+    """The copy would be missing for a moment, in which its node can die."""
+
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        await asyncio.sleep(rest)
+        owner.kernel.open(record[:-1])
+        await asyncio.sleep(1)
+        owner.replicator.start_over()
+        for _ in range(100):
+            await asyncio.sleep(0.05)
+            assert buddy.kernel.all()
+
+    simulate(0, history)
+
+
 def test_a_replicator_closes_at_once_when_a_member_changes_just_then():
     """Otherwise its tasks can outlive the table."""
 
