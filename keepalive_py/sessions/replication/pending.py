@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_server_ends
+from keepalive_py.sessions.replication.messages import MAX_RECORDS, join_records
 
 LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
 QUIET_TIME: Final = LINGER_TIME + 1  # s, rounded up as idle times are: an entry had no packet since that end
@@ -49,12 +50,16 @@ class MissedEnds:
     def clear(self) -> None:
         self._ended.clear()
 
-    def by_time(self) -> dict[float, list[Ends]]:
-        """Return them by a quarter of a second at which they had ended."""
+    def batches(self, before: float) -> Iterator[tuple[float, int, bytes]]:
+        """Yield a quarter of a second at which some had ended, and their size and body for a message. Those
+        that are discarded meanwhile are left out."""
         groups = defaultdict(list)
         for ends, at in self._ended.items():
             groups[(int(at * 4) + 1) / 4].append(ends)
-        return groups
+        for at, group in groups.items():
+            for start in range(0, len(group) if at <= before else 0, MAX_RECORDS):
+                for size, body in join_records(self._ended.keys() & group[start : start + MAX_RECORDS]):
+                    yield at, size, body
 
 
 class PendingChanges:

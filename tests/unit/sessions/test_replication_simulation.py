@@ -68,6 +68,25 @@ def test_the_end_of_a_connection_is_not_repeated_after_the_next_one_was_copied(r
     simulate(0, history)
 
 
+@pytest.mark.parametrize("tenths", range(1, 15))
+def test_the_next_connection_of_a_port_survives_while_old_copies_are_deleted(tenths):
+    """The replicator learns of it only with the next batch of events."""
+
+    async def history(world):
+        owner, _, record = await open_one_connection(world)
+        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        await asyncio.sleep(0.03)
+        owner.replicator.start_over()
+        await asyncio.sleep(tenths / 10 - 0.01)
+        owner.kernel.open(record[:-1])
+        for _ in range(100):
+            await asyncio.sleep(0.05)
+            assert owner.kernel.all()
+
+    with mock.patch.object(replicator, "PURGE_PAUSE", 0.7):  # as on a busy node
+        simulate(0, history)
+
+
 def test_a_replicator_closes_at_once_when_a_member_changes_just_then():
     """Otherwise its tasks can outlive the table."""
 
