@@ -42,7 +42,7 @@ from keepalive_py.sessions.replication.messages import (
     decode_records,
     join_records,
 )
-from keepalive_py.sessions.replication.pending import MissedEnds
+from keepalive_py.sessions.replication.pending import LINGER_TIME, MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system.tasks import cancel_and_wait
@@ -602,3 +602,33 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
         assert "10.200.1.1" in eventually(entry_after_a_packet, within=TIMEOUT, what="the copy")
     finally:
         node.namespace.run(cancel_and_wait([task]))
+
+
+@pytest.mark.parametrize("is_used_elsewhere", [True, False])
+def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pair, is_used_elsewhere):
+    """An entry expires on each node from which a flow has moved away."""
+    node, other = pair
+    flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
+
+    def has_it(member):
+        return bool(member.namespace.call(member.table.find, 4, *extract_ends([flow])))
+
+    def use(member, seconds):
+        with contextlib.closing(member.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+            kernel.send(changes.prolong(flow, 4, seconds, 1))
+
+    for each in pair:
+        each.add(flow)
+    connect(pair)
+    if is_used_elsewhere:
+        use(other, 100)
+    time.sleep(replicator.EXCHANGE_TIME + 0.5)
+    use(node, 1)
+    time.sleep(1.1)
+    node.namespace.output(["conntrack", "-L"])  # the kernel notices the expiry
+    if is_used_elsewhere:
+        eventually(lambda: has_it(node), within=TIMEOUT, what="the copy")
+        time.sleep(LINGER_TIME + 0.5)
+        assert (has_it(node), node.count("ended")) == (True, 0)
+    else:
+        eventually(lambda: not has_it(node) and not has_it(other), within=TIMEOUT, what="the end")

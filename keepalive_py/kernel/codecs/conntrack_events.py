@@ -20,6 +20,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     Record,
 )
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
+from keepalive_py.net import Protocol
 
 ADDRESS_SIZES: Final = {52: 4, 76: 16}  # by the length of a tuple with ports
 TYPE_OFFSET, PORT_OFFSET = 4, 12  # in the header
@@ -50,11 +51,12 @@ def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
 
 def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
     """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
-    Established ones that a program has deleted have the state DELETED. Those without ports are skipped."""
+    Open ones that a program has deleted have the state DELETED. Those without ports are skipped."""
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
         is_end, state = kind == SUBSYSTEM << 8 | DELETE, records[0][-1]
-        yield is_end, DELETED if is_end and sender and TCP_STATES[state] == "ESTABLISHED" else state, records
+        is_open = records[0][0] == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
+        yield is_end, DELETED if is_end and sender and is_open else state, records
 
 
 def _find_layout(event: bytes) -> Layout | None:

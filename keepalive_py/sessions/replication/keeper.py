@@ -18,9 +18,10 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
+from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication import holdings
 from keepalive_py.sessions.replication.holdings import CLOSED_STATES
-from keepalive_py.sessions.replication.messages import decode_ends, join_records
+from keepalive_py.sessions.replication.messages import decode_ends, decode_records, join_records
 from keepalive_py.sessions.replication.pending import QUIET_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
 
@@ -41,6 +42,8 @@ class Keeper:
     def add(self, size: int, records: bytes, *, are_new: bool = False) -> tuple[int, list[Record]]:
         """Keep copies. Return how many were created, and the connections that this node still lacks."""
         taken, refused = self.table.create(size, records)
+        if are_new and records and records[0] == Protocol.UDP:
+            self._pending.revive(extract_server_ends(decode_records(size, records)))
         created = len(records) // RECORDS[size].size - len(taken) - len(refused)
         if taken:
             held = self.table.find(size, b"".join(extract_ends(taken)))

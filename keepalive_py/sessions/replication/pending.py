@@ -100,6 +100,12 @@ class PendingChanges:
         self._begun.append(in_use)
         self._offered.append(set())
 
+    def revive(self, ends: Iterable[Ends]) -> None:
+        """Do not report the end of these, since a member uses them."""
+        in_use = set(ends)
+        for _, _, abandoned in self._ended:
+            abandoned -= abandoned & in_use
+
     def just_begun(self, ends: set[Ends]) -> set[Ends]:
         """Return those that were opened here within LINGER_TIME."""
         return set[Ends]().union(*(ends & begun for begun in self._begun))

@@ -9,7 +9,7 @@ import math
 import time
 from collections import Counter, deque
 from collections.abc import Container, Iterable, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
@@ -20,6 +20,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
+from keepalive_py.net import Protocol
 from keepalive_py.sessions.replication.holdings import (
     CLOSED_STATES,
     CLOSING_STATES,
@@ -169,7 +170,8 @@ class Replicator:
                 self._pending.update(events, self._loop.time())
                 self._send_changes(self._loop.time())
                 self._send_to_all(encode_records(Kind.LOST, events.lost))
-                if (events.lost or events.deleted) and self._lost_at < self._answered_at():
+                has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
+                if has_lost and self._lost_at < self._answered_at():
                     self._lost_at = self._loop.time()
                 self._forget_guests(reopened, spared=())
                 disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []

@@ -105,7 +105,11 @@ class ConnectionTable:
                     opened += select_destinations(records, virtual)
                 elif is_end:
                     ends = extract_server_ends(select_destinations(records, virtual))
-                    by_state.get(state, expired).extend(ends)
+                    if records[0][0] != Protocol.UDP:
+                        by_state.get(state, expired).extend(ends)
+                    else:  # a flow also expires on a node from which it has moved away
+                        abandoned += ends
+                        lost += () if state == DELETED else ends
         if expired:  # a SYN removes the closed entry of its ports
             abandoned += set(expired).difference(extract_server_ends(opened))
         has_overflowed = sum(each.overflows for each in queues) > overflows
