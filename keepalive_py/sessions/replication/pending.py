@@ -18,8 +18,8 @@ MAX_MISSED: Final = 200_000  # connections, 25 MB
 class Events(NamedTuple):
     """Connections that were established, those that the server has closed, and those that were reset by the
     client or have expired. The last may be alive: anybody can send a reset, and a flow can move. `lost` are
-    established ones that the kernel has dropped, as IPVS does when it forgets an earlier use of the port;
-    `deleted` those that a program has removed."""
+    open ones that the kernel has dropped, as IPVS does when it forgets an earlier use of the port; `deleted`
+    are those of TCP that a program has removed."""
 
     opened: Sequence[Record] = ()
     closed: Sequence[Ends] = ()
@@ -55,9 +55,10 @@ class MissedEnds:
         that are discarded meanwhile are left out."""
         groups = defaultdict(list)
         for ends, at in self._ended.items():
-            groups[(int(at * 4) + 1) / 4].append(ends)
+            if (quarter := (int(at * 4) + 1) / 4) <= before:
+                groups[quarter].append(ends)
         for at, group in groups.items():
-            for start in range(0, len(group) if at <= before else 0, MAX_RECORDS):
+            for start in range(0, len(group), MAX_RECORDS):
                 for size, body in join_records(self._ended.keys() & group[start : start + MAX_RECORDS]):
                     yield at, size, body
 
