@@ -50,13 +50,12 @@ class MissedEnds:
     def clear(self) -> None:
         self._ended.clear()
 
-    def batches(self, before: float) -> Iterator[tuple[float, int, bytes]]:
+    def batches(self) -> Iterator[tuple[float, int, bytes]]:
         """Yield a quarter of a second at which some had ended, and their size and body for a message. Those
         that are discarded meanwhile are left out."""
         groups = defaultdict(list)
         for ends, at in self._ended.items():
-            if (quarter := (int(at * 4) + 1) / 4) <= before:
-                groups[quarter].append(ends)
+            groups[(int(at * 4) + 1) / 4].append(ends)
         for at, group in groups.items():
             for start in range(0, len(group), MAX_RECORDS):
                 for size, body in join_records(self._ended.keys() & group[start : start + MAX_RECORDS]):

@@ -61,7 +61,7 @@ BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as
 RECENT_BATCHES: Final = round(2 * SILENCE_LIMIT / BATCH_TIME)  # a member is gone before that is noticed
 MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
 EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
-MIN_END_AGE: Final = 1.5  # s: idle times are whole seconds, and cannot tell a later end from a new begin
+MIN_END_AGE: Final = 1.5  # s: idle times are rounded up, so a lower age would delete an entry in use
 PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
 MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
@@ -292,8 +292,8 @@ class Replicator:
 
     async def _delete_missed(self) -> None:
         self._note_missed()
-        for ended_at, size, body in self._missed.batches(before=self._loop.time() - MIN_END_AGE):
-            self._end_everywhere(size, body, self._loop.time() - ended_at)
+        for ended_at, size, body in self._missed.batches():
+            self._end_everywhere(size, body, max(self._loop.time() - ended_at, MIN_END_AGE))
             await asyncio.sleep(PURGE_PAUSE)
 
     async def _copy_repeatedly(self) -> None:

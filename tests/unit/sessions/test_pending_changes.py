@@ -54,8 +54,7 @@ def test_an_end_is_not_sent_when_its_ports_are_in_use_again() -> None:
     missed.add([ends(1), ends(2)], 10.5)
     missed.discard([entry(1)])
     missed.add([ends(3)], 11.5)
-    missed.add([ends(4)], 12.5)
-    batches = missed.batches(before=12.0)
+    batches = missed.batches()
     assert next(batches) == (10.75, 4, ends(2))
     missed.discard([entry(3)])
     assert list(batches) == []

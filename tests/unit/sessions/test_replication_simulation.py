@@ -50,6 +50,18 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
     simulate(0, history)
 
 
+def test_the_copy_goes_at_once_if_its_connection_has_ended_between_two_replicators():
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        await owner.stop()
+        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        await owner.start()
+        await asyncio.sleep(1)
+        assert buddy.kernel.all() == []
+
+    simulate(0, history)
+
+
 @pytest.mark.parametrize("rest", [1, 2.5, 4])
 def test_the_end_of_a_connection_is_not_repeated_after_the_next_one_was_copied(rest):
     """The copy would be missing for a moment, in which its node can die."""
