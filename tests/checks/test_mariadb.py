@@ -6,7 +6,7 @@ import pymysql
 import pytest
 from lab.check_site import LIMIT, PASSWORD, SECURE, WRONG, check, service
 
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.lab.waiting import equal, eventually
 
 PRIMARY, REPLICA, GALERA = 3306, 3307, 3308
 SMALL = ("--no-defaults", "--user=root", "--skip-name-resolve", "--innodb-log-file-size=4M")
@@ -31,10 +31,21 @@ class Servers:
             port, "mariadbd", *SMALL, f"--datadir={home}", f"--socket={home}/socket", f"--port={port}",
             "--bind-address=127.0.0.1", f"--server-id={port}", *options,
         )  # fmt: skip
+        log = self.running[port].log  # it listens before it is ready
+        eventually(lambda: "ready for connections" in log.read_text(), within=LIMIT, what=log.read_text)
+        if "--wsrep-on" in options:
+            self.wait_galera(port, "Synced")
         self.sql(
             port, "SET sql_log_bin = 0", f"CREATE USER lb IDENTIFIED BY '{PASSWORD}'",
             "GRANT SLAVE MONITOR, REPLICATION SLAVE ON *.* TO lb",
         )  # fmt: skip
+
+    def wait_galera(self, port, state):
+        def status():
+            found = dict(self.sql(port, "SHOW GLOBAL STATUS LIKE 'wsrep%'"))
+            return found.get("wsrep_ready"), found.get("wsrep_local_state_comment")
+
+        equal(status, ("ON", state), within=LIMIT, what="the state of Galera")
 
     def sql(self, port, *statements):
         socket = f"{self.site.directory}/{port}/socket"
@@ -145,8 +156,11 @@ def test_a_galera_node_that_accepts_connections_and_does_not_serve(site, servers
     in_sync = mysql("role galera")
     site.expect(GALERA, [(in_sync, "passed")])
     servers.sql(GALERA, "SET GLOBAL wsrep_desync = ON")
+    servers.wait_galera(GALERA, "Donor/Desynced")
     site.expect(GALERA, [(in_sync, "failed bad-answer: wsrep_local_state_comment is Donor/Desynced")])
-    servers.sql(GALERA, "SET GLOBAL wsrep_desync = OFF", "SET GLOBAL wsrep_reject_queries = ALL")
+    servers.sql(GALERA, "SET GLOBAL wsrep_desync = OFF")
+    servers.wait_galera(GALERA, "Synced")
+    servers.sql(GALERA, "SET GLOBAL wsrep_reject_queries = ALL")
     site.expect(GALERA, [
         (in_sync, "failed bad-answer: wsrep_reject_queries is ALL"),
         (mysql('query "SELECT * FROM mysql.user"'), "failed bad-answer: error 1047"),
