@@ -50,6 +50,12 @@ class Timeouts:
         UDP tells only that it is used. If two nodes use one differently, it has lost its server already."""
         return self.is_used(record, left) and self.idle_time(record, left) <= 1
 
+    def is_alive(self, record: Record, left: int) -> bool:
+        """After a FIN, the other side can go on sending for a long time."""
+        return is_open(record) or (
+            record[-1] in HALF_CLOSED_STATES and self.idle_time(record, left) <= ACK_TIME
+        )
+
     def has_doubted_reset(self, record: Record, left: int, age: float) -> bool:
         """Return whether an entry is still established, and had no packet after a RST of this age. Kernels
         differ in the time that they give it."""
@@ -96,8 +102,8 @@ def keeps_copies(protocol: int, *, is_buddy: bool) -> bool:
 def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_new: bool) -> Changes:
     """Return what to do with connections of another node whose ends are taken here, by the entries `held`.
 
-    A connection that has just been opened replaces any other. An older one replaces only those that are
-    closing, and flows of UDP that never lasted, which `held` lacks: of two open ones, nobody knows which is
+    A connection that has just been opened replaces any other. An older one replaces only those that have
+    ended, and flows of UDP that never lasted, which `held` lacks: of two open ones, nobody knows which is
     left over."""
     by_ends = dict(zip([*extract_ends(held), *extract_server_ends(held)], [*held, *held], strict=True))
     changes = Changes()
@@ -106,10 +112,11 @@ def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_n
         same = next((rival for rival in rivals if rival[:-1] == record[:-1]), None)
         if not is_open(record) or (same and not is_open(same) and not are_new):
             continue
+        is_taken = any(timeouts.is_alive(rival, held[rival]) for rival in rivals)
         if same and is_open(same):
             if timeouts.idle_time(same, held[same]) == math.inf:  # else the time tells of its last packet
                 changes.prolong.append(record)
-        elif are_new or ((rivals or record[0] == Protocol.UDP) and not any(map(is_open, rivals))):
+        elif are_new or ((rivals or record[0] == Protocol.UDP) and not is_taken):
             changes.delete += ends
             changes.create.append(record)
         else:

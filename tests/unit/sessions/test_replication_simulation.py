@@ -156,6 +156,25 @@ def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths,
         simulate(0, history)
 
 
+@pytest.mark.parametrize("closes_first", [extract_ends, extract_server_ends])
+@pytest.mark.parametrize(("silence", "survives"), [(0, True), (2, True), (5, False)])
+def test_an_old_copy_takes_the_port_of_a_half_closed_connection_only_after_a_silence(
+    closes_first, silence, survives
+):
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        old = RECORDS[4].pack(
+            6, CLIENT, 2000, VIP, 80, buddy.local, 2000, bytes((10, 3, 0, 12)), 80, ESTABLISHED
+        )
+        await owner.stop()
+        assert owner.kernel.forward(*closes_first([record]), "FIN")
+        await asyncio.sleep(silence)
+        Keeper(owner.kernel, PendingChanges(0.25), Counter(), {owner.local}).add(4, old)
+        assert owner.kernel.forward(*extract_ends([record])) == (record if survives else old)[:-1]
+
+    simulate(0, history)
+
+
 def tell_only_the_buddy_of_ends(self, messages):
     for message in list(messages):
         for peer in self._peers:
