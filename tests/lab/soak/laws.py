@@ -15,6 +15,7 @@ MAX_UDP_YOUTH = 3.5  # s: conntrack waits 2 s and for the next datagram
 MAX_UDP_PAUSE = 0.65  # s between two datagrams
 FORGET_TIME = 5.0  # s after its end by which no node has a connection
 LINGER_TIME = 3.0  # s for which only the node that saw an end knows of it
+CLOSE_TIME = 10.0  # s for which conntrack keeps an entry after a reset
 RENEWAL_TIME = 0.6  # s until a copy is back that a late report about the port's last use has deleted
 MAX_GROWTH = 1.05  # of memory, between the second and the last quarter of a run
 VERSIONS, MAX_VERSION_KEYS = "/keepalive_py_versions/", 100  # the history in etcd: two keys for each of 50
@@ -73,6 +74,9 @@ def may_be_left(connection, next_use, entry, turns):
     removals = (turn for turn in turns if turn.lost_servers)
     if connection.error or (is_copy and any(has_ended_it(turn, connection) for turn in removals)):
         return True  # a client that only sends its reset does not notice the loss of its server
+    is_delayed = any(turn.delays_ends and turn.began < connection.ended < turn.ended for turn in turns)
+    if is_delayed and time.time() < connection.ended + CLOSE_TIME + FORGET_TIME:
+        return True
     return any(
         (turn.died_at or (turn.misses_ends and (is_copy or next_use < turn.ended)))
         and turn.began - LINGER_TIME < connection.ended < turn.ended

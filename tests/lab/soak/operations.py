@@ -19,7 +19,8 @@ WITNESS = 1  # the node whose processes never end, so that a leak can show
 class Turn:
     """One operation on node `n` or server `r`. `lost_servers`: their connections end. `moves`: the switches
     choose other nodes. `died_at`: from then on nobody could ask the node. `misses_ends`: its replication
-    paused, so copies may be left until they expire."""
+    paused, so copies may be left until they expire. `delays_ends`: they are left until the entry that saw a
+    reset expires."""
 
     site: Site
     chance: random.Random
@@ -32,6 +33,7 @@ class Turn:
     moves: bool = False
     died_at: float = 0.0
     misses_ends: bool = False
+    delays_ends: bool = False
 
     @property
     def node(self):
@@ -245,7 +247,7 @@ def lose_a_node(turn):
 @operation
 def switch_forwarding_off(turn):
     """A reset that the node does not forward is reported only when its entry expires."""
-    turn.misses_ends = True
+    turn.delays_ends = True
     turn.node.namespace.sysctl("net.ipv4.ip_forward", 0)
     turn.wait_attracting()
     turn.wait_problem("forwarding_off")
