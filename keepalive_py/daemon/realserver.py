@@ -72,7 +72,7 @@ class RealServer:
         elif not block.listen:
             log.warning("toa has no listen address: load balancers cannot check the modules")
         if self.watch is not None:
-            self.watch.configure(ready.watched, ready.begun)
+            self.watch.configure(ready.watched, ready.begun, ready.files)
         await self.modules.configure(ready.config)
         await self.agent.listen(() if block is None else block.listen)
 

@@ -54,6 +54,7 @@ TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 
 Identity = tuple[int, int, int, int, int]
 Signature = dict[str, Identity | None]
+DELETED: Identity = (0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
 
 
 class FileWatch:
@@ -96,10 +97,11 @@ class FileWatch:
             self._observer = None
             self._poll_from_now(f"Files cannot be watched: {said(error)}")
 
-    def configure(self, patterns: Iterable[str], read: int = 0) -> None:
+    def configure(self, patterns: Iterable[str], read: int = 0, files: Iterable[str] = ()) -> None:
         """Watch these files and glob(7) patterns. Only changes after the last `mark`, or from now on,
         count. `read`: the time when reading began, in nanoseconds of Unix time: a file without a mark
-        that changed since then may have been read half-written."""
+        that changed since then may have been read half-written. `files` were read then, so one that is
+        missing now counts as a change."""
         self._patterns = tuple(dict.fromkeys(map(os.path.abspath, patterns)))
         self._seen = _signature(pattern for pattern in self._patterns if pattern not in self._marked)
         for pattern in self._patterns:
@@ -107,6 +109,7 @@ class FileWatch:
                 self._seen |= self._marked[pattern]
             elif read:
                 self._seen |= _changed_since(pattern, read)
+        self._seen |= {os.path.abspath(path): DELETED for path in files if _identity(path) is None}
         if self._marked or read:
             self._marked = {}
             self._settle()

@@ -32,7 +32,7 @@ class ConfigWatch(Component):
 
             with log.guard(self.name):
                 self._watch = FileWatch(self._reload, log.warning)
-                self._watch.configure(loaded.watched, loaded.begun)
+                self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
 
     def on_read_start(self) -> None:
         """Remember the files as they are now: later changes cause another reload."""

@@ -189,6 +189,16 @@ async def test_a_change_between_reading_and_the_first_look_is_told(watched: Watc
     await watched.nothing(file)
 
 
+@pytest.mark.parametrize("pattern", ["pool.inc", "*.inc"])
+async def test_a_file_that_was_read_and_is_gone_at_the_first_look_is_told(watched, file, pattern):
+    gone = file.with_name("pool.inc")
+    await asyncio.sleep(3 * TICK / 1e9)
+    watched.watch.configure([str(file), str(file.with_name(pattern))], time.time_ns(), [str(file), str(gone)])
+
+    await watched.change()
+    await watched.nothing(file)
+
+
 async def test_a_file_that_is_named_no_more_is_no_change(watched: Watched, file: Path) -> None:
     other = file.with_name("other")
     other.write_text("included until now\n")
