@@ -8,6 +8,7 @@ import random
 import time
 from dataclasses import dataclass, field
 
+from keepalive_py.config.blocks.session_replication import TABLE
 from lab.soak.guide import NODES, SERVERS, SWITCHES
 from lab.soak.site import INTERFACES, OWN, RANGE, SHARED, SHOP, VIP, Site
 
@@ -284,8 +285,11 @@ def restart_bird(turn):
 
 @operation
 def flush_the_firewall(turn):
+    """The status cannot tell when it is over: a table is missed only when it is put back."""
+
     turn.moves = turn.misses_ends = True
     turn.node.shell("nft flush ruleset")
+    turn.site.wait(lambda: TABLE in turn.node.shell("nft list tables"), "the rules of replication")
 
 
 # ------------------------------------------------------------ etcd
