@@ -469,9 +469,15 @@ def outside(pair):
         yield namespace
 
 
-def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere(pair, outside):
-    """The server's last packets took another way, so conntrack cannot tell that the RST is the right one."""
+@pytest.mark.parametrize("unacknowledged", [300, 432_000])
+def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere(
+    pair, outside, unacknowledged
+):
+    """The server's last packets took another way, so conntrack cannot tell that the RST is the right one.
+    The longer timeout is that of sessions of IPVS, which the kernel's setting does not show."""
     node, other = pair
+    setting = "net.netfilter.nf_conntrack_tcp_timeout_unacknowledged"
+    node.namespace.sysctl(setting, unacknowledged)
     reset, goes_on, silent = decode_records(4, records(3))
     node.add(records(3))
     with contextlib.closing(other.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
@@ -484,6 +490,7 @@ def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere
     time.sleep(1.2)  # the kernel tells the age of an entry in whole seconds
     send(outside, 1025, 1000, ACK)
     assert held(node) == [reset, goes_on, silent]
+    node.namespace.sysctl(setting, 300)
     node.table.close()
     node.table = node.namespace.call(ConnectionTable)  # without the events
     connect(pair)

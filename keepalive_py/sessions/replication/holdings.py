@@ -58,8 +58,8 @@ class Timeouts:
 
     def has_doubted_reset(self, record: Record, left: int, age: float) -> bool:
         """Return whether an entry is still established, and had no packet after a RST of this age. Kernels
-        differ in the time that they give it."""
-        given = (self.tcp[TCP_STATES.index("CLOSE")], self.unacknowledged)
+        differ in the time that they give it, and with IPVS our timeouts leave it the full time."""
+        given = (self.tcp[TCP_STATES.index("CLOSE")], self.unacknowledged, self.tcp[ESTABLISHED])
         return record[-1] == ESTABLISHED and any(full - ACK_TIME < left + age <= full + 0.1 for full in given)
 
     def idle_time(self, record: Record, left: int) -> float:
