@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.checkers.operations import Calculate, Operation
@@ -25,6 +24,13 @@ SEARCH_TIMEOUT: Final = 0.25  # seconds of CPU time in the thread
 MAX_SEARCH_TIMEOUTS: Final = 2  # in a row; a single one may be caused by the load of this host
 
 
+@cache
+def _empty_digest() -> Any:
+    import hashlib  # not needed to read a configuration
+
+    return hashlib.md5(usedforsecurity=False)
+
+
 class Body:
     """The parts of a response body that the criteria of a url need.
 
@@ -35,11 +41,7 @@ class Body:
 
     def __init__(self, url: Url) -> None:
         self.url = url
-        self.digest: Any = None
-        if url.digest is not None:
-            import hashlib  # not needed to read a configuration
-
-            self.digest = hashlib.md5(usedforsecurity=False)
+        self.digest: Any = None if url.digest is None else _empty_digest().copy()
         self.kept = None if url.regex is None else bytearray()
         self.first, self.last = url.regex_min_offset, url.regex_max_offset
         self.failure: Failed | Unknown | None = None
@@ -77,21 +79,24 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
         pattern = compile_pattern(url.regex, url.regex_options)
     except UnusablePattern as error:
         return body.end(Failed(Reason.REGEX, f"the pattern cannot be used: {error}"))
-    run = partial(pattern.search, bytes(body.kept), body.first, body.last, is_whole=is_whole)
     found: bool | int | None = None
     if len(body.kept) <= INLINE_BODY_LENGTH and not memory.timeouts:
-        with suppress(TooSlow):
-            found = run(INLINE_SEARCH_TIMEOUT)
-    if found is None:
         try:
-            found = yield Calculate(partial(run, SEARCH_TIMEOUT), penalty=memory.timeouts)
+            found = pattern.search(body.kept, body.first, body.last, INLINE_SEARCH_TIMEOUT, is_whole=is_whole)
+        except TooSlow:
+            found = None
+    if found is None:
+        text = bytes(body.kept)  # `regex` releases the GIL only for what cannot change
+        run = partial(pattern.search, text, body.first, body.last, SEARCH_TIMEOUT, is_whole=is_whole)
+        try:
+            found = yield Calculate(run, penalty=memory.timeouts)
         except TooSlow:
             return body.end(_timed_out(memory))
     if not isinstance(found, bool):
         return body.continue_at(found)
     memory.timeouts = 0
-    text = "the pattern was found" if found else "the pattern was not found"
-    return body.end(Failed(Reason.REGEX, text) if found is url.regex_no_match else None)
+    detail = "the pattern was found" if found else "the pattern was not found"
+    return body.end(Failed(Reason.REGEX, detail) if found is url.regex_no_match else None)
 
 
 def _timed_out(memory: Sequence) -> Failed | Unknown:

@@ -12,6 +12,7 @@ times `connect_timeout`, whichever is longer, which limits servers that send a b
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import (
@@ -318,26 +319,34 @@ class Request:
         data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
         self.connect = connection(config, b"" if hello or config.proxy_protocol else data)
         self.send = Send(data, config.connect_timeout)
-        self.first_read = Receive(CHUNK_SIZE, config.connect_timeout)
-        self.next_read = Receive(CHUNK_SIZE, read_timeout)
-        self.whole = Passed(criterion(url), part=url.path)
-        self.part = Passed(criterion(url), partial=True, part=url.path)
+        self.first_read, self.next_read = _read(config.connect_timeout), _read(read_timeout)
+        self.whole, self.part = _successes(criterion(url), url.path)
+
+
+# These are the same for many servers. Shared, they take less memory and stay in the processor's cache.
+
+
+@lru_cache(maxsize=64)
+def _read(timeout: float) -> Receive:
+    return Receive(CHUNK_SIZE, timeout)
+
+
+@lru_cache(maxsize=1024)
+def _successes(criterion: str, path: str) -> tuple[Passed, Passed]:
+    return Passed(criterion, part=path), Passed(criterion, partial=True, part=path)
 
 
 class Sequence:
     """The position in the list of urls. `timeouts`: searches in a row that took too long."""
 
-    __slots__ = ("_position", "_repeating", "_requests", "timeouts")
+    __slots__ = ("_position", "_repeating", "_requests", "request", "timeouts")
 
     def __init__(self, requests: tuple[Request, ...]) -> None:
         self._requests = requests
         self._repeating = False
         self._position = 0
+        self.request = requests[0]
         self.timeouts = 0
-
-    @property
-    def request(self) -> Request:
-        return self._requests[self._position]
 
     def passed(self) -> Passed:
         """Advance after a success; return the verdict, which is `partial` before the last url."""
@@ -345,6 +354,7 @@ class Sequence:
         whole = not self._repeating and self._position == len(self._requests) - 1
         self._position = 0 if self._repeating or whole else self._position + 1
         self._repeating = False
+        self.request = self._requests[self._position]
         return request.whole if whole else request.part
 
     def failed(self) -> None:

@@ -99,7 +99,7 @@ class Pattern:
     first_line: bool
 
     def search(
-        self, body: bytes, first: int, last: int | None, timeout: float, *, is_whole: bool = True
+        self, body: bytes | bytearray, first: int, last: int | None, timeout: float, *, is_whole: bool = True
     ) -> bool | int:
         """Return whether a match starts at one of the byte offsets `first`..`last`. If `body` is only the
         beginning and does not decide, return the offset from which to search when there is more. Raise
