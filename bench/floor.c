@@ -1,6 +1,6 @@
 /* What the kernel and OpenSSL alone take for a check: floor KIND COUNT INTERVAL PORT SCRIPT
  *
- * It starts checks in steps of 50 ms, has no timeouts, and judges nothing. */
+ * It starts checks in steps of 100 ms, has no timeouts, and judges nothing. */
 #define _GNU_SOURCE
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -53,7 +53,7 @@ int main(int words, char **word) {
         pings = socket(AF_INET, SOCK_RAW | SOCK_NONBLOCK, IPPROTO_ICMP);
     kind = word[1];
     signal(SIGPIPE, SIG_IGN);
-    double gap = atof(word[3]) / count, step = 0.05, due = now(), wake = due;
+    double gap = atof(word[3]) / count, step = 0.1, due = now(), wake = due;
     SSL_CTX *context = SSL_CTX_new(TLS_client_method());
     epoll_ctl(set, EPOLL_CTL_ADD, pings, &(struct epoll_event){EPOLLIN, {.fd = pings}});
     for (int n = 0;;) {

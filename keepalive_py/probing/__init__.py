@@ -23,7 +23,7 @@ probe needs no task, future, timer or log line.
 - `resolve(script)` returns the user of a script. Whether a script may run is decided by the caller.
 
 The engine is single-threaded. Times are monotonic seconds. Deadlines have a resolution of 10 ms, intervals of
-a second or more one of 50 ms.
+a second or more one of 50 ms, and from two seconds on one of 100 ms.
 Standards: epoll(7), io_uring(7), pidfd_open(2), waitid(2), icmp(7), RFC 792, RFC 4443, RFC 8446.
 """
 

@@ -88,16 +88,17 @@ def test_the_time_between_two_runs_is_what_was_asked_for_to_half_a_tick(virtual:
     assert len(v.times("a")) == 301
 
 
-def test_checks_with_long_intervals_start_together(virtual: Virtual) -> None:
+@pytest.mark.parametrize(("every", "steps"), [(1.0, 14), (2.0, 7), (5.0, 7)])  # 0.63 s, by 50 or 100 ms
+def test_checks_with_long_intervals_start_together(virtual: Virtual, every: float, steps: int) -> None:
     v = virtual()
     for number in range(200):
-        v.listen(f"{number}", instant, every=1.0, first_in=number * 0.00317)
+        v.listen(f"{number}", instant, every=every, first_in=number * 0.00317)
 
-    v.loop.run(10.9)
+    v.loop.run(10.9 * every)
 
     starts = [v.times(f"{number}") for number in range(200)]
-    assert len({round(when, 3) for times in starts for when in times[1:2]}) == 14  # 0.64 s in steps of 50 ms
-    assert all(times[-1] - times[1] == pytest.approx(len(times) - 2.0) for times in starts)
+    assert len({round(when, 3) for times in starts for when in times[1:2]}) == steps
+    assert all(times[-1] - times[1] == pytest.approx((len(times) - 2) * every) for times in starts)
 
 
 def test_a_run_that_is_wanted_at_once_waits_for_the_next_tick(virtual: Virtual) -> None:
