@@ -81,7 +81,8 @@ def starved(site: Site, given: argparse.Namespace) -> list[bool]:
     finally:
         done.set()
         thread.join()
-    print(f"A round takes {one_round:.1f} s. Problems: {problems}")
+    waits = TIMEOUT + RETRY_DELAY[given.kind] + TIMEOUT
+    print(f"A round takes {one_round:.1f} s, the timeouts and the retry {waits:g} s. Problems: {problems}")
     return [
         report(f"the last removal, after {seconds:.1f} s", seconds / one_round, "rounds", 1.5),
         report("healthy servers that were removed", site.removed("10.64."), "", 0),
