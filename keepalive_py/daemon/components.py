@@ -71,15 +71,13 @@ class Components:
                 await component.configure(config)
 
     def on_events(self, events: Sequence[Event]) -> None:
-        """Pass the events one by one: an exception must not lose the notifications for the others.
+        """Pass the events together, because a component may look at all services for each call.
 
         Without events the table alone has changed."""
-        listeners = [each for each in self if type(each).on_events is not Component.on_events]
-        batches: list[tuple[Event, ...]] = [(event,) for event in events]
-        for batch in batches or [()]:
-            for component in listeners:
+        for component in self:
+            if type(component).on_events is not Component.on_events:
                 with log.guard(component.name):
-                    component.on_events(batch)
+                    component.on_events(events)
 
     def status(self) -> dict[str, Mapping[str, Any]]:
         """Return the status of each component by its name; {} if it failed."""

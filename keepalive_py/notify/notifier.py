@@ -16,6 +16,7 @@ from keepalive_py.notify.fifo import Fifo, FifoError
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, LaunchFailed, NotifyScripts, Running
 from keepalive_py.notify.security import Account
+from keepalive_py.system import log
 
 if TYPE_CHECKING:
     from keepalive_py.health.events import Event
@@ -71,12 +72,13 @@ class Notifier(Component):
 
     def on_events(self, events: Sequence[Event]) -> None:
         for event in events:
-            self._write_to_fifos(event)
-            script = event_messages.script(event)
-            if script is not None:
-                self.scripts.run(script)
-            if self.mailer.configured:
-                self._send_mail(event)
+            with log.guard(self.name):  # an exception must not lose the notifications for the others
+                self._write_to_fifos(event)
+                script = event_messages.script(event)
+                if script is not None:
+                    self.scripts.run(script)
+                if self.mailer.configured:
+                    self._send_mail(event)
 
     def status(self) -> Mapping[str, Any]:
         return {

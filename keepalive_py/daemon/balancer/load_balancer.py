@@ -256,7 +256,8 @@ class LoadBalancer:
         self.writer.notify_after(events)
         log_events(events)
         with log.guard("the event log"):
-            self.statistics.events.update(type(event).__name__ for event in events)
+            for event in events:
+                self.statistics.events[type(event).__name__] += 1
             self.event_log.add(events)
         with log.guard("the announcer"):
             self.on_change()

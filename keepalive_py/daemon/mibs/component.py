@@ -215,7 +215,8 @@ class SnmpComponent(Component):
             if name not in self._services:
                 self._services = {name: None, **{vs_name(s.vs): s for s in self._context.balancer.services}}
             if service := self._services[name]:
-                self._send(traps.of_event(event, Service(service, self._context)))
+                with log.guard(self.name):
+                    self._send(traps.of_event(event, Service(service, self._context)))
 
     def _on_vrrp(self, message: object) -> None:
         if isinstance(message, messages.StateChanged | messages.GroupChanged | messages.PriorityChanged):

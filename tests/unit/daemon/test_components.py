@@ -70,21 +70,19 @@ async def test_the_order_and_a_component_that_fails() -> None:
     ]  # fmt: skip
 
 
-async def test_a_failure_with_one_event_does_not_lose_the_others(start: Start) -> None:
+async def test_the_events_of_many_servers_come_in_one_call(start: Start) -> None:
     rig = await start(virtual_server(A, B))
-    received: list[str] = []
+    deaths: list[int] = []
 
     class Listener(Component):
         name = "listener"
 
         def on_events(self, events: Sequence[Event]) -> None:
-            received.extend(type(event).__name__ for event in events)
-            if received == ["CheckFailed"]:
-                raise ZeroDivisionError
+            deaths.append(sum(isinstance(event, ServerDown) for event in events))
 
     rig.components.add(Broken(), Listener())
     await rig.fails(A, B)
-    assert received.count(ServerDown.__name__) == 2
+    assert deaths == [2]
     assert rig.balancer.table_task.is_running
 
 

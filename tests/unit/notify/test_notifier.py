@@ -21,6 +21,7 @@ from keepalive_py.notify import notifier as notifier_module
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed
 from keepalive_py.notify.security import Account
+from keepalive_py.system import log
 
 READER = Script(argv=("/bin/cat",), command="/bin/cat")
 DOWN = Script(argv=("/bin/down",), command="/bin/down")
@@ -90,6 +91,14 @@ async def test_an_event_runs_its_script_and_writes_to_both_fifos(
     notifier.on_events([WENT_DOWN, WENT_UP])
     assert [each.script for each in started] == [DOWN]
     assert read(both) == read(own) == LINE + LINE.replace(b"DOWN", b"UP")
+
+
+async def test_a_failure_with_one_event_does_not_lose_the_others(notifier, started):
+    await notifier.prepare(config())
+    broken = ServerDown(at=0.0, reason=Reason.TIMEOUT, vs=VS, rs=None)
+    notifier.on_events([broken, WENT_DOWN])
+    assert [each.script for each in started] == [DOWN]
+    assert log.internal_errors.pop(notifier.name) == 1
 
 
 async def test_one_path_for_both_is_written_once(notifier: Notifier, said: list[str], tmp_path: Path) -> None:
