@@ -317,6 +317,7 @@ def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:
         f"{len(stuck)} connections to {names} wait for their handshake, and no newer one has completed it"
     )
     remedy = (
-        "unless they are from false addresses: start these servers, and correct their route to the clients"
+        "unless they are from false addresses, a server is down, or it or this node has no route to the "
+        "clients: keepalive-ctl doctor --wait 30 tells which"
     )
     return Problem("half_open", "connections stay half open", str(key), evidence, remedy)
