@@ -1,7 +1,7 @@
 """The interface between the daemon and its features: announcer, notifications, control API and others.
 
 The daemon holds an ordered list of components. It calls them on the event loop, one after the other, and
-logs an exception of one without disturbing the others. To add a feature, write a package with a component
+reports an exception of one without disturbing the others. To add a feature, write a package with a component
 and add it to the list in `daemon/assembly.py`.
 """
 
@@ -53,7 +53,10 @@ class Component:
         return {}
 
     def problems(self) -> Iterable[Problem]:
-        """Return what is wrong now, from what is known already: every request for the status calls it."""
+        """Return what is wrong now, from what is known already: every request for the status calls it.
+
+        This is for what follows from the component's state. A failed attempt belongs in a `Condition`
+        (`system/conditions.py`), whose problems reach the status by themselves."""
         return ()
 
     async def prepare_upgrade(self) -> str:

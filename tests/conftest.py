@@ -13,6 +13,8 @@ from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
 from lab import stalls
 
+from keepalive_py.system import keeper
+
 HERE = Path(__file__).parent
 LEFT_OUT = pytest.StashKey[int]()
 
@@ -81,3 +83,8 @@ def pytest_terminal_summary(terminalreporter, config):
         terminalreporter.write_line(f"LEFT OUT on request: {config.stash[LEFT_OUT]} tests")
     for refusal in sorted(set(guard.refusals()))[:20]:
         terminalreporter.write_line(f"FAILED to stay on loopback: a send to {refusal}")
+
+
+@pytest.fixture(autouse=True)
+def no_problems_of_other_tests():
+    keeper.current().forget_all()

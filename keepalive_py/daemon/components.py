@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from keepalive_py.component import Component
@@ -18,8 +18,9 @@ from keepalive_py.dataclasses import dataclass, fields
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing import Engine
-from keepalive_py.problem import Problem, Severity
-from keepalive_py.system import log
+from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.system import keeper, log
+from keepalive_py.system.conditions import evidence_of
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.component import VrrpComponent
 
@@ -32,10 +33,11 @@ C = TypeVar("C", bound=Component)
 
 
 class Components:
-    """Calls each component in turn. An exception of one is logged and does not reach the others."""
+    """Calls each component in turn. An exception of one is a problem and does not reach the others."""
 
     def __init__(self, *components: Component) -> None:
         self._components = list(components)
+        self._keeper = keeper.current()
 
     def add(self, *components: Component) -> None:
         self._components += components
@@ -62,13 +64,25 @@ class Components:
 
     async def prepare(self, config: Config) -> None:
         for component in self:
-            with log.guard(component.name):
-                await component.prepare(config)
+            await self._apply(component.name, "prepare", component.prepare, config)
 
     async def configure(self, config: Config) -> None:
         for component in self:
-            with log.guard(component.name):
-                await component.configure(config)
+            await self._apply(component.name, "configure", component.configure, config)
+
+    async def _apply(
+        self, name: str, step: str, apply: Callable[[Config], Awaitable[None]], config: Config
+    ) -> None:
+        """Hold an exception as a problem until the same step succeeds. Only a reload repeats the step,
+        because components rely on the order of the steps."""
+        problems = []
+        try:
+            await apply(config)
+        except Exception as error:
+            log.traceback_of(name, error)
+            what, evidence = "it has not taken the configuration", f"{step}: {evidence_of(error)}"
+            problems = [Problem("internal_error", what, name, evidence, "see the log, and reload")]
+        self._keeper.hold((name, step), problems)
 
     def on_events(self, events: Sequence[Event]) -> None:
         """Pass the events together, because a component may look at all services for each call.
@@ -89,13 +103,17 @@ class Components:
         return status
 
     def problems(self) -> list[Problem]:
-        """Return the problems of all components, the critical ones first."""
+        """Return the problems of all components and conditions, the critical ones first."""
         problems: list[Problem] = []
         for component in self:
-            own = [Problem("internal_error", "its state is unknown", component.name, remedy="see the log")]
-            with log.guard(component.name):
-                own = list(component.problems())
-            problems += own
+            try:
+                problems += list(component.problems())
+            except Exception as error:
+                log.traceback_of(component.name, error)
+                what = "its state is unknown"
+                problems.append(Problem("internal_error", what, component.name, remedy="see the log"))
+        listed = set(problems)
+        problems += merged(each for each in self._keeper.problems() if each not in listed)
         return sorted(problems, key=lambda problem: problem.severity is not Severity.CRITICAL)
 
     async def release(self, *, keep_table: bool) -> None:

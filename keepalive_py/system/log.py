@@ -2,6 +2,9 @@
 
 A line about a `service`, `server`, `instance`, `address`, `interface` or `peer` carries it as a field.
 `about` gives fields to the lines that a callback writes.
+
+Each warning and error is an `event`, which is over when it is logged, or the beginning of a `condition`,
+which is a problem in the status while it lasts. `conditions.Condition` holds the problem and writes the line.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from structlog.typing import FilteringBoundLogger
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.health.verdict import Reason
+from keepalive_py.system import keeper
 
 SECURITY_CODE = "script-security"
 OWN_CODE = "own-keyword"
@@ -74,7 +78,25 @@ def info(text: str, **fields: object) -> None:
 
 
 def warning(text: str, **fields: object) -> None:
+    """Write the line of an event or a condition. Other modules call those functions."""
     logger.warning(text, **fields)
+
+
+def event(text: str, /, **fields: object) -> None:
+    """Warn of something that is over, and leaves nothing to mend. `is_error=True` makes it an error."""
+    (logger.error if fields.pop("is_error", False) else warning)(text, **fields)
+
+
+def frequent_event(text: str, /, **fields: object) -> None:
+    """Log an event at most once per REPEAT_INTERVAL."""
+    if _logged.is_new(text):
+        event(text, **fields)
+
+
+def condition(problem: str, text: str, /, **fields: object) -> None:
+    """Warn of a state that the status shows as a problem of this kind. Call it directly only if a component's
+    `problems` derives that from state which it keeps anyway."""
+    event(text, problem=problem, **fields)
 
 
 def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
@@ -107,13 +129,19 @@ def checker_error(reason: Reason, text: str) -> None:
 
 
 def internal_error(where: str, error: BaseException | None) -> None:
+    """Log a programming error, and show it in the status for a while."""
+    keeper.current().note_error(where, "" if error is None else type(error).__name__)
+    traceback_of(where, error)
+
+
+def traceback_of(where: str, error: BaseException | None) -> None:
     """Log a programming error with its traceback in one line. The same error is counted each time, and logged
     once per REPEAT_INTERVAL."""
     internal_errors[where] += 1
     if not _logged.is_new((where, type(error).__name__, _origin(error))):
         return
     text = "".join(traceback.format_exception(error)).strip() if error is not None else ""
-    logger.error(f"internal error in {where}: {text}", kind="mistake")
+    logger.error(f"internal error in {where}: {text}", kind="mistake", problem="internal_error")
 
 
 def warn_ratelimited(text: str, **fields: object) -> None:

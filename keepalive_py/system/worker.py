@@ -5,7 +5,8 @@ function that gets the `Channel` to the main process. Both sides exchange messag
 other plain values. A worker that ends without being stopped is started again; `on_start` then sends it what
 it needs. When the main process ends, the channel closes, and the worker has to end by itself.
 
-Log lines of a worker go through the main process, so the log has one order and one destination.
+Log lines of a worker go through the main process, so the log has one order and one destination. So do the
+problems of its conditions, which end with it.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ from structlog.typing import EventDict
 
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.system import forked, identity, log
+from keepalive_py.problem import Problem
+from keepalive_py.system import forked, identity, keeper, log
+from keepalive_py.system.conditions import Condition, next_pause
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.subprocesses import Process, start_python
 
@@ -39,7 +42,6 @@ __all__ = ["Channel", "WorkerProcess", "run_worker"]
 LENGTH: Final = struct.Struct("!I")
 MAX_MESSAGE: Final = 1 << 28  # bytes
 STOP_TIMEOUT: Final = 5.0  # s for an ordered end after the channel was closed
-MAX_RESTART_DELAY: Final = 30.0  # s between starts of a worker that keeps failing
 STABLE_TIME: Final = 10.0  # s after which a worker counts as started well
 VALUE_MODULES: Final = frozenset({"ipaddress"})
 BUILTIN_VALUES: Final = frozenset({"set", "frozenset", "complex", "bytearray", "range", "slice", "getattr"})
@@ -54,6 +56,13 @@ class LogRecord:
     level: str
     text: str
     fields: Mapping[str, object]
+
+
+@dataclass(frozen=True, slots=True)
+class HeldProblems:
+    """All that the keeper of a worker holds."""
+
+    problems: tuple[Problem, ...]
 
 
 class _Unpickler(pickle.Unpickler):
@@ -171,16 +180,27 @@ class WorkerProcess:
         self._process: Process | forked.Forked | None = None
         self._started_at = 0.0
         self._delay = 0.0
+        self._keeper = keeper.current()
+        self._condition = Condition()
         self._restart: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
 
     async def start(self) -> None:
-        """Start the process and call `on_start`. If that fails, log it and try again later."""
+        """Start the process and call `on_start`. If that fails, report it and try again later."""
         try:
             await self._spawn()
         except OSError as error:
-            log.logger.error(f"Cannot start {self.title}: {error.strerror}; retrying", kind="worker")
+            text = f"Cannot start {self.title}: {error.strerror}; retrying"
+            self._report("the process cannot be started", str(error.strerror), text)
             self._restart = asyncio.get_running_loop().create_task(self._start_later(), name=self.title)
+        else:
+            for problem in self._condition.problems:
+                self._condition.report(problem, lasts=STABLE_TIME)
+
+    def _report(self, what: str, evidence: str, text: str) -> None:
+        remedy = "the daemon starts it again by itself; the log may name the cause"
+        problem = Problem("process_failing", what, self.title, evidence, remedy)
+        self._condition.report(problem, text, kind="worker", is_error=True)
 
     def _create(self) -> tuple[Process | forked.Forked, socket.socket]:
         ours, theirs = socket.socketpair()
@@ -229,13 +249,14 @@ class WorkerProcess:
         self.is_stopping = True
         if self._restart is not None:
             self._restart.cancel()
+        self._condition.forget()
         if self._process is None:
             return
         try:
             async with asyncio.timeout(STOP_TIMEOUT):
                 await self._closed.wait()
         except TimeoutError:
-            log.warning(f"{self.title} did not stop within {STOP_TIMEOUT:g} s: killing it")
+            log.event(f"{self.title} did not stop within {STOP_TIMEOUT:g} s: killing it")
             self._process.kill()
         if self._channel is not None:
             self._channel.close()
@@ -245,11 +266,16 @@ class WorkerProcess:
         if isinstance(message, LogRecord):
             fields = {**message.fields, SENDER: (self.title, self.pid)} if self.words else message.fields
             getattr(log.logger, message.level, log.logger.info)(message.text, **fields)
+            if fields.get("problem") == "internal_error":
+                self._keeper.note_error(self.title, "")
+        elif isinstance(message, HeldProblems):
+            self._keeper.hold(self, message.problems)
         else:
             self.on_message(message)
 
     def _on_close(self) -> None:
         self._channel = None
+        self._keeper.hold(self, ())
         self._closed.set()
         if not self.is_stopping:
             self._restart = asyncio.get_running_loop().create_task(self._start_again(), name=self.title)
@@ -262,12 +288,16 @@ class WorkerProcess:
         status = await asyncio.to_thread(self._process.wait)
         reason = signal.strsignal(-status) if status < 0 else f"exit status {status}"
         again = f"in {self._delay:g} s" if self._delay else "now"
-        log.logger.error(f"{self.title} ended ({reason}): starting it again {again}", kind="worker")
+        text = f"{self.title} ended ({reason}): starting it again {again}"
+        if self._delay:
+            self._report("the process ends again and again", str(reason), text)
+        else:
+            log.event(text, kind="worker", is_error=True)
         await self._start_later()
 
     async def _start_later(self) -> None:
         await asyncio.sleep(self._delay)
-        self._delay = min(max(self._delay * 2, 0.5), MAX_RESTART_DELAY)
+        self._delay = next_pause(self._delay)
         self.restarts += 1
         await self.start()
 
@@ -313,6 +343,25 @@ def _as_record(_logger: object, level: str, fields: EventDict) -> tuple[tuple[Lo
     return (LogRecord(level, str(fields.pop("event")), fields),), {}
 
 
+def _pass_on_problems(channel: Channel) -> None:
+    """Send one message for all changes of a turn of the loop."""
+    loop, own, is_due = asyncio.get_running_loop(), keeper.current(), False
+
+    def send() -> None:
+        nonlocal is_due
+        is_due = False
+        channel.send(HeldProblems(tuple(own.held())))
+
+    def on_change() -> None:
+        nonlocal is_due
+        if not is_due and not loop.is_closed():
+            is_due = True
+            loop.call_soon_threadsafe(send)
+
+    own.forget_all()  # a forked worker has those of the main process
+    own.on_change = on_change
+
+
 async def _serve(serve: Serve, end: socket.socket) -> None:
     asyncio.get_running_loop().set_exception_handler(log.on_loop_exception)
     messages: asyncio.Queue[Any] = asyncio.Queue()
@@ -323,6 +372,7 @@ async def _serve(serve: Serve, end: socket.socket) -> None:
         wrapper_class=structlog.make_filtering_bound_logger(DEBUG),
         logger_factory=lambda *_: _ChannelLogger(channel),
     )
+    _pass_on_problems(channel)
     try:
         await serve(channel, messages)
     except Exception as error:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -161,10 +161,12 @@ class Daemon(Faults, Expectations):
         clock = self.environment.clock
         return await (task if clock is None else clock.run(task))
 
-    def _inside(self) -> AbstractContextManager[None]:
+    @contextmanager
+    def _inside(self) -> Iterator[None]:
         """A dataplane that is, or stands for, one of the kernel is the test's choice of the real host."""
         is_simulated = self.dataplane.name == MemoryDataplane.name and not self.dataplane.stands_in_because
-        return inside(self.environment.sandbox if is_simulated else None)
+        with inside(self.environment.sandbox if is_simulated else None), self.runtime.conditions.use():
+            yield
 
     # Results of checks.
 

@@ -18,6 +18,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.health.events import Event
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.system.keeper import Keeper
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost, loaded
@@ -50,9 +51,11 @@ class InProcessDaemon(DaemonRuntime):
         flag = str(environment.directory / Path(files.reload_flag).name)
         control = None if options.control is None else files.control  # the default is the real daemon's
         files = replace(files, control=control, vrrp_pid="", reload_flag=flag)
-        super().__init__(options, ready, files, ServiceNotifier({}), host)
-        self.state = state_directory(options, {})  # not the one that systemd has given to the test
-        self.history = ConfigHistory(self.state, options.config_history)
+        self.conditions = Keeper()
+        with self.conditions.use():
+            super().__init__(options, ready, files, ServiceNotifier({}), host)
+            self.state = state_directory(options, {})  # not the one that systemd has given to the test
+            self.history = ConfigHistory(self.state, options.config_history)
         environment.programs.config = self.running.config
 
     def set_config(self, path: Path, text: str | None = None) -> None:

@@ -1,0 +1,205 @@
+"""A failure that lasts is a condition: a problem in the status, a log line for each change, and retries.
+
+    attempt -> works
+            -> fails -> problem -> back-off -> attempt ... until its owner ends it
+
+A failure that is over when it is logged is an event: see `log.event`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.problem import Problem, merged
+from keepalive_py.system import keeper, log
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["Condition", "evidence_of", "next_pause"]
+
+MIN_PAUSE: Final = 0.5  # s
+MAX_PAUSE: Final = 8.0  # s
+
+Attempt = Callable[[], Awaitable[Iterable[Problem] | None]]
+
+
+def next_pause(pause: float) -> float:
+    """Return the pause of the back-off that follows `pause`, which is 0 after a success."""
+    return min(max(2 * pause, MIN_PAUSE), MAX_PAUSE)
+
+
+def evidence_of(error: BaseException) -> str:
+    if isinstance(error, OSError) and error.strerror:
+        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+    if isinstance(error, (KeepaliveError, OSError)) and str(error):
+        return str(error)
+    return f"{type(error).__name__}: {error}".removesuffix(": ")
+
+
+class Condition:
+    """The problems of one job. They are in the status until the owner removes them.
+
+    A change of the evidence alone is not logged. `set`, `report` without `lasts`, and `clear` need no event
+    loop.
+    """
+
+    def __init__(self) -> None:
+        self.problems: list[Problem] = []
+        self._keeper = keeper.current()
+        self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}
+        self._pause = 0.0
+        self._retry: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._woken: asyncio.Event | None = None
+        self._failure: Problem | None = None  # of the last attempt of `keep`
+
+    # ------------------------------------------------------------ the owner looks
+
+    def set(self, problems: Iterable[Problem]) -> None:
+        """Replace all problems."""
+        before, after = self.problems, list(problems)
+        known, remaining = {_cause(each) for each in before}, {each.kind for each in after}
+        self._hold(after)
+        for problem in merged(each for each in after if _cause(each) not in known):
+            log.condition(problem.kind, _line(problem))
+        _log_ends(each for each in before if each.kind not in remaining)
+
+    def report(
+        self, problem: Problem, text: str = "", /, *, lasts: float | None = None, **fields: object
+    ) -> None:
+        """Add a problem, in place of that with the same kind and place. `text` and `fields` are its log line.
+
+        `lasts` is for a failure whose end cannot be seen: it ends so many seconds after its last report.
+        """
+        key = problem.kind, problem.where
+        is_new = all(_cause(each) != _cause(problem) for each in self.problems)
+        self._hold({**{(each.kind, each.where): each for each in self.problems}, key: problem}.values())
+        if is_new:
+            log.condition(problem.kind, text or _line(problem), **fields)
+        if key in self._expiries:
+            self._expiries.pop(key).cancel()
+        if lasts is not None:
+            loop = asyncio.get_running_loop()
+            self._expiries[key] = loop.call_later(lasts, self.clear, problem.where, problem.kind)
+
+    def clear(self, where: str | None = None, kind: str | None = None) -> None:
+        """Remove all problems, or those of a place or kind, because the job has worked."""
+        if ended := [
+            each for each in self.problems if where in (None, each.where) and kind in (None, each.kind)
+        ]:
+            self._hold(each for each in self.problems if each not in ended)
+            _log_ends(ended)
+
+    def retain(self, places: Iterable[str]) -> None:
+        """Forget the problems of all other places, which are no longer configured."""
+        if self.problems:
+            kept = frozenset(places)
+            self._hold(each for each in self.problems if each.where in kept)
+
+    def retry(self, attempt: Callable[[], object]) -> None:
+        """Call `attempt` after the back-off, unless the problems have ended by then."""
+
+        def run() -> None:
+            self._retry = None
+            attempt()
+
+        if self._retry is None:
+            self._pause = next_pause(self._pause)
+            self._retry = asyncio.get_running_loop().call_later(self._pause, run)
+
+    def forget(self) -> None:
+        """Drop the problems and the `retry`, because the job is no longer configured."""
+        self._hold(())
+
+    def _hold(self, problems: Iterable[Problem]) -> None:
+        self.problems = list(problems)
+        self._keeper.hold(self, self.problems)
+        if not self.problems:
+            for timer in filter(None, (self._retry, *self._expiries.values())):
+                timer.cancel()
+            self._pause, self._retry, self._expiries = 0.0, None, {}
+
+    # ------------------------------------------------------------ the condition looks
+
+    async def keep(
+        self,
+        attempt: Attempt,
+        failure: Problem,
+        *,
+        every: float | Callable[[], float] | None = None,
+        waits: bool = True,
+    ) -> None:
+        """Run `attempt` now, and again until `pause`, `end` or the next `keep`.
+
+        The attempt returns the problems that it has found, or None. If it raises, `failure` is held with the
+        error as evidence, beside the earlier findings. It is repeated `every` seconds and after `wake`, and
+        with the back-off if it has raised, or has found problems and there is no `every`. Without `waits`
+        the first attempt runs in the background too.
+        """
+        await self.pause()
+        woken = self._woken = asyncio.Event()
+
+        async def repeat() -> None:
+            if not waits:
+                await self._attempt(attempt, failure)
+            while True:
+                delay = every() if callable(every) else every
+                if self._failure is not None or (self.problems and delay is None):
+                    delay = self._pause = next_pause(self._pause)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(delay):
+                        await woken.wait()
+                woken.clear()
+                await self._attempt(attempt, failure)
+
+        if waits:
+            await self._attempt(attempt, failure)
+        if self._woken is woken:  # otherwise it was paused meanwhile
+            self._task = asyncio.get_running_loop().create_task(repeat(), name=failure.kind)
+
+    async def _attempt(self, attempt: Attempt, failure: Problem) -> None:
+        try:
+            problems = list(await attempt() or ())
+        except Exception as error:
+            if not isinstance(error, (KeepaliveError, OSError)):
+                log.traceback_of(failure.kind, error)
+            problems = [each for each in self.problems if each is not self._failure]
+            self._failure = replace(failure, evidence=evidence_of(error))
+            problems.append(self._failure)
+        else:
+            self._failure = None
+        self.set(problems)
+
+    def wake(self) -> None:
+        """Repeat the attempt of `keep` as soon as possible."""
+        if self._woken is not None:
+            self._woken.set()
+
+    async def pause(self) -> None:
+        """Cancel the attempts of `keep`. The problems stay until they are examined again."""
+        task, self._task, self._woken, self._pause = self._task, None, None, 0.0
+        if task is not None:
+            await cancel_and_wait([task])
+
+    async def end(self) -> None:
+        """Cancel the attempts and forget the problems."""
+        await self.pause()
+        self.forget()
+
+
+def _cause(problem: Problem) -> tuple[str, str, str]:
+    return problem.kind, problem.where, problem.what
+
+
+def _line(problem: Problem) -> str:
+    return f"Problem: {problem}" + (f"; remedy: {problem.remedy}" if problem.remedy else "")
+
+
+def _log_ends(problems: Iterable[Problem]) -> None:
+    for problem in merged(problems):
+        where = f": {problem.where}" if problem.where else ""
+        log.info(f"Problem {problem.kind} has ended{where}", problem=problem.kind)

@@ -1,0 +1,75 @@
+"""The problems that the conditions of one daemon hold. `conditions` is the interface for those that report.
+
+Like the log, the keeper is not passed around: a process has one. Only the test kit runs several daemons in a
+process, each within `use`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from typing import Final
+
+from keepalive_py.problem import Problem
+
+__all__ = ["Keeper", "current"]
+
+ERROR_TIME: Final = 120.0  # s for which an exception is a problem; one that recurs is logged more often
+
+
+class Keeper:
+    """Any thread may call it. `on_change` lets a child process pass its problems on."""
+
+    def __init__(self) -> None:
+        self.on_change: Callable[[], object] = lambda: None
+        self._held: dict[object, tuple[Problem, ...]] = {}
+        self._errors: dict[str, tuple[str, float]] = {}
+
+    def hold(self, owner: object, problems: Iterable[Problem]) -> None:
+        """Replace the problems of `owner`."""
+        if (held := tuple(problems)) == self._held.get(owner, ()):
+            return
+        if held:
+            self._held[owner] = held
+        else:
+            self._held.pop(owner, None)
+        self.on_change()
+
+    def note_error(self, where: str, evidence: str) -> None:
+        """Remember an exception in work that has no owner to tell when it succeeds again."""
+        self._errors[where] = evidence, time.monotonic() + ERROR_TIME
+
+    def held(self) -> list[Problem]:
+        return [problem for problems in list(self._held.values()) for problem in problems]
+
+    def problems(self) -> list[Problem]:
+        """Return those that are held, and the recent exceptions."""
+        now, what = time.monotonic(), "a part of the daemon has failed in the last two minutes"
+        return self.held() + [
+            Problem("internal_error", what, where, evidence, "see the log")
+            for where, (evidence, end) in list(self._errors.items())
+            if now < end
+        ]
+
+    def forget_all(self) -> None:
+        self._held.clear()
+        self._errors.clear()
+
+    @contextlib.contextmanager
+    def use(self) -> Iterator[None]:
+        """Make this the keeper of the body, and of all that it starts."""
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+
+_of_process: Final = Keeper()
+_current: Final = ContextVar("keeper", default=_of_process)
+
+
+def current() -> Keeper:
+    return _current.get()
