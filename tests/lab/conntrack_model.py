@@ -106,6 +106,9 @@ class Conntrack:
 
     # ------------------------------------------------------------ ConnectionTable
 
+    def end_reports(self):
+        """The model holds no report back."""
+
     async def read_events(self, virtual):
         events, self._events = self._events, Events([], [], [], [])
         return events, False

@@ -514,6 +514,8 @@ def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(
 
 @pytest.mark.parametrize("pause", [0, 0.5], ids=["unread", "held back"])
 def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pause):
+    """Some kernels give an entry the time of CLOSE after a doubted RST. It then passes for a copy and is
+    prolonged, so that only the report of the packet tells of the end. The test does that on every kernel."""
     node, other = pair
     node.add(records(1))
     with contextlib.closing(other.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
@@ -523,6 +525,8 @@ def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pau
     missed = MissedEnds()
     node.start(missed)
     send(outside, 1024, 1100, RST)
+    with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+        kernel.send(changes.prolong(records(1), 4, node.table.timeouts.tcp[TCP_STATES.index("CLOSE")], 1))
     node.namespace.call(node.replicator._keeper.add, 4, records(1))  # a member copies all that it has
     time.sleep(pause)
     node.namespace.run(node.replicator.close())

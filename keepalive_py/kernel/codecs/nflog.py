@@ -25,7 +25,7 @@ from keepalive_py.net import Protocol
 SUBSYSTEM: Final = 4  # NFNL_SUBSYS_ULOG
 PACKET, CONFIG = SUBSYSTEM << 8, SUBSYSTEM << 8 | 1
 COMMAND, MODE, FLUSH_TIME, QUEUE_THRESHOLD = 1, 2, 4, 5  # enum nfulnl_attr_config
-BIND: Final = 1  # NFULNL_CFG_CMD_BIND
+BIND, UNBIND = 1, 2  # enum nfulnl_msg_config_cmds
 COPY_PACKET: Final = 2  # NFULNL_COPY_PACKET
 PAYLOAD: Final = 9  # NFULA_PAYLOAD
 # An IPv6 header, the ports and the sequence number, or an IPv4 header with options for 20 bytes. A segment of
@@ -45,6 +45,11 @@ def bind(group: int, *, threshold: int, delay: int, sequence: int) -> bytes:
         + attribute(QUEUE_THRESHOLD, struct.pack(">I", threshold))
     )
     return netfilter_message(CONFIG, NLM_F_ACK, body, resource=group, sequence=sequence)
+
+
+def unbind(group: int) -> bytes:
+    """Encode the end of `bind`, at which the kernel sends the packets that it has held back."""
+    return netfilter_message(CONFIG, 0, attribute(COMMAND, bytes([UNBIND])), resource=group)
 
 
 def decode_ends(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[Ends]:

@@ -47,6 +47,7 @@ from keepalive_py.sessions.replication.pending import (
     LINGER_TIME,
     MAX_MISSED,
     QUIET_TIME,
+    Events,
     MissedEnds,
     PendingChanges,
 )
@@ -118,9 +119,12 @@ class Replicator:
         ]
 
     async def close(self) -> None:
-        """Copy what was held back, and disconnect."""
+        """Send what the kernel and this replicator have held back, and disconnect."""
         self._loop.remove_reader(self._table.packets)
         self._loop.remove_reader(self._table.resets)
+        with log.guard("copying connections"):
+            self._table.end_reports()
+            self._note_events((await self._table.read_events(self._virtual))[0])
         for step in range(1, round(LINGER_TIME / BATCH_TIME) + 1):  # so that each end keeps its time
             self._send_changes(self._loop.time() + step * BATCH_TIME)
         self._send_changes(math.inf)
@@ -165,9 +169,7 @@ class Replicator:
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
                 events, has_overflowed = await self._table.read_events(self._virtual)
-                reopened = self._table.read_reopened()  # members may have what these entries were before
-                self._pending.share([*extract_server_ends(self._missed.discard(events.opened)), *reopened])
-                self._pending.update(events, self._loop.time())
+                reopened = self._note_events(events)
                 self._send_changes(self._loop.time())
                 self._send_to_all(encode_records(Kind.LOST, events.lost))
                 has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
@@ -185,6 +187,13 @@ class Replicator:
             if not is_complete:
                 self.counters["lost_events"] += 1
                 self.start_over()
+
+    def _note_events(self, events: Events) -> list[Ends]:
+        """Add them to the pending changes, and return the entries that a SYN has opened again."""
+        reopened = self._table.read_reopened()  # members may have what these entries were before
+        self._pending.share([*extract_server_ends(self._missed.discard(events.opened)), *reopened])
+        self._pending.update(events, self._loop.time())
+        return reopened
 
     def _send_changes(self, due: float) -> None:
         """Tell all members of the connections that have ended or begun: any of them may have an entry."""

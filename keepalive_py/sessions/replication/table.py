@@ -82,6 +82,12 @@ class ConnectionTable:
         for each in (self._socket, self._events, *logs):
             each.close()
 
+    def end_reports(self) -> None:
+        """Have the kernel deliver the packets that it holds back for ENDED_DELAY, and report no more."""
+        self._ended.send(nflog.unbind(rules.ENDED_GROUP))
+        self._reset.send(nflog.unbind(rules.RESET_GROUP))
+        self._syns.send(nflog.unbind(rules.SYN_GROUP))
+
     async def read_events(self, virtual: Container[bytes]) -> tuple[Events, bool]:
         """Return what happened to the connections to these addresses, and whether events were lost. Other
         tasks run in between."""
