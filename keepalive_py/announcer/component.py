@@ -2,7 +2,7 @@
 
 A stop or reload withdraws addresses in this order: drained, withdrawn, confirmed by the routing daemon; then
 IPVS loses their services, and then the addresses are removed. A stop withdraws the local routes with the last
-address. Errors of the kernel, of files and of the routing daemon are logged and retried; they withdraw
+address. Errors of the kernel, of files and of the routing daemon are reported and retried; they withdraw
 nothing.
 """
 
@@ -31,14 +31,16 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import asdict
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
-from keepalive_py.problem import Problem, Severity
+from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log, stored_files
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
@@ -85,9 +87,11 @@ class Announcer(Component):
         self._drift = drift
         self._event_log = event_log
         self._event_counts = event_counts
+        self._condition = Condition()
 
     async def prepare(self, config: Config) -> None:
         """Withdraw the addresses that `config` does not have, while IPVS still serves them."""
+        await self._condition.pause()
         block = block_of(config)
         if self.task is not None:
             await self.task.withdraw_except(() if block is None else vips_of(config, block))
@@ -99,14 +103,19 @@ class Announcer(Component):
             await self.task.close(remove_addresses=block is None)
             self.task = None
         if block is None:
-            return
+            await self._condition.end()
+        else:
+            what = "it does not run, so the VIPs stay as they are"
+            failure = Problem(
+                "announcer_off", what, "bgp_announcer", remedy="mend the cause; it starts by itself"
+            )
+            await self._condition.keep(lambda: self._run(config, block), failure)
+
+    async def _run(self, config: Config, block: BgpAnnouncer) -> None:
         if self.task is None:
-            try:
-                self.task = self._new_task(block)
-            except OSError as error:
-                log.warning(f"Announcer cannot open rtnetlink: {error.strerror}; VIPs stay as they are")
-                return
-            await self.task.start()
+            task = self._new_task(block)
+            await task.start()
+            self.task = task
         self.task.configure(config, block)
 
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
@@ -144,10 +153,12 @@ class Announcer(Component):
             yield from self.task.problems()
 
     async def release(self, *, keep_table: bool) -> None:
+        await self._condition.end()
         if self.task is not None:
             await self.task.release(keep_table=keep_table)
 
     async def close(self, *, keep_table: bool) -> None:
+        await self._condition.end()
         if self.task is not None:
             await self.task.close(remove_addresses=not self.task.keeps_announcing(keep_table))
             self.task = None
@@ -196,8 +207,11 @@ class AnnouncerTask:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        with self.reporter.report_errors("prepare the interfaces"):
+        try:
             self.vips.announcement = await self.addresses.load()
+        except (KeepaliveError, OSError) as error:  # each update of the addresses tries again
+            text = f"Announcer cannot prepare the interfaces: {error}; retrying"
+            self.reporter.warn_once("address_update_failed", text)
         loop = asyncio.get_running_loop()
         loop.add_reader(self._listener, self._on_kernel_change)
         self._tasks = [
@@ -214,6 +228,7 @@ class AnnouncerTask:
                 await self.addresses.remove_all()
                 self.vips.policies = {}
         self._write_status(running=False)
+        self.reporter.condition.forget()
         self._listener.close()
         self._kernel.close()
 
@@ -237,15 +252,14 @@ class AnnouncerTask:
         self._wake.set()
 
     def problems(self) -> Iterator[Problem]:
-        for name, uplink in self.uplinks.status().items():
-            if uplink["state"] != "up":
-                what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
-                yield Problem("uplink_not_up", what, f"uplink {name}", uplink["detail"], remedy)
+        lost = {name: uplink for name, uplink in self.uplinks.status().items() if uplink["state"] != "up"}
+        for name, uplink in lost.items():
+            what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
+            yield Problem("uplink_not_up", what, f"uplink {name}", uplink["detail"], remedy)
         yield from self.routing.problems()
-        if self.addresses.error:
-            what = "the virtual addresses are not on the interfaces of their states"
-            remedy = "mend the cause; the update is repeated"
-            yield Problem("address_update_failed", what, "", self.addresses.error, remedy, Severity.CRITICAL)
+        yield from merged(
+            (*self.routing.lost_sessions(lost), *self.addresses.problems(), *self.vips.problems())
+        )
 
     def _on_kernel_change(self) -> None:
         self._listener.drain()
@@ -320,6 +334,7 @@ class AnnouncerTask:
             "events": list(self.reporter.latest),
         }
         if self.status != self._written_status:
+            self._written_status = {}
             with self.reporter.report_errors("write the status"):
                 stored_files.save(
                     self.block.state_directory, STATUS_FILE, {**self.status, "written_at": time.time()}

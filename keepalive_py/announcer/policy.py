@@ -97,7 +97,7 @@ class VipPolicy:
         """Return when to call `evaluate` again if nothing else changes, or infinity."""
         if self.state is VipState.NOT_ANNOUNCED and self._eligible_since is not None:
             return max(
-                self._eligible_since + self.timing.announce_after, self._hold_until, self._damped_until(now)
+                self._eligible_since + self.timing.announce_after, self._hold_until, self.damped_until(now)
             )
         if self.state in (VipState.ANNOUNCED, VipState.DRAINING) and self._ineligible_since is not None:
             return self._ineligible_since + self.timing.withdraw_after
@@ -106,7 +106,7 @@ class VipPolicy:
         return math.inf
 
     def is_damped(self, now: float) -> bool:
-        return self._damped_until(now) > now
+        return self.damped_until(now) > now
 
     # States.
 
@@ -168,7 +168,7 @@ class VipPolicy:
     def _decayed(self, now: float) -> float:
         return decayed(self._penalty, now - self._penalty_at, self.timing.half_life)
 
-    def _damped_until(self, now: float) -> float:
+    def damped_until(self, now: float) -> float:
         """Return when damping ends, or a time in the past."""
         if not self._damped or self.timing.half_life <= 0:
             return -math.inf

@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.log import LogOnce
 
 MAX_STATUS_EVENTS: Final = 100
@@ -23,24 +25,34 @@ class Reporter:
         self.latest: deque[dict[str, Any]] = deque(maxlen=MAX_STATUS_EVENTS)
         self._event_log = event_log
         self._event_counts = event_counts
-        self._problems = LogOnce()
+        self.condition = Condition()
+        self._logged = LogOnce()
 
-    def log_event(self, kind: str, text: str, *, is_warning: bool = False, **fields: object) -> None:
+    def log_event(self, kind: str, text: str, *, problem: str = "", **fields: object) -> None:
+        """`problem` is the kind of problem that begins with the event, which makes it a warning."""
         words = {name: str(value) for name, value in fields.items()}
         address = {"address": words["vip"]} if "vip" in words else {}
-        (log.logger.warning if is_warning else log.logger.info)(text, kind=kind, **words, **address)
+        if problem:
+            log.condition(problem, text, kind=kind, **words, **address)
+        else:
+            log.info(text, kind=kind, **words, **address)
         self._event_counts[kind] += 1
         self._event_log.record(kind, text, **words)
         self.latest.append({"at": round(time.time(), 3), "kind": kind, "text": text})
 
-    def warn_once(self, text: str, **fields: object) -> None:
-        if self._problems.is_new(text):
-            log.warning(text, **fields)
+    def warn_once(self, problem: str, text: str, **fields: object) -> None:
+        """Log a condition that the announcer shows as a problem of this kind."""
+        if self._logged.is_new(text):
+            log.condition(problem, text, **fields)
 
     @contextlib.contextmanager
     def report_errors(self, action: str, reaction: str = "retrying") -> Iterator[None]:
-        """Log KeepaliveError and OSError of the block as "cannot `action`", and continue."""
+        """Hold KeepaliveError and OSError of the block as a problem until it succeeds, and continue."""
+        where = f"the announcer cannot {action}"
         try:
             yield
         except (KeepaliveError, OSError) as error:
-            self.warn_once(f"Announcer cannot {action}: {error}; {reaction}")
+            problem = Problem("announcer_failing", reaction, where, str(error), "mend the cause")
+            self.condition.report(problem, f"Announcer cannot {action}: {error}; {reaction}")
+        else:
+            self.condition.clear(where)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement
@@ -20,10 +20,8 @@ from keepalive_py.announcer.routing.client import (
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, RoutingDaemon
 from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log
-from keepalive_py.system.log import LogOnce
 
 FAST_POLL_INTERVAL: Final = 0.1  # seconds, while a change of the exports is expected
-MAX_LOGGED_PROBLEMS: Final = 10  # until the routing daemon answers again
 
 OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 
@@ -54,7 +52,6 @@ class RoutingMonitor:
         self._announced = announced
         self._on_session_change = on_session_change
         self._monitor = ExportMonitor(block.confirm_time)
-        self._problems = LogOnce()
         self._poll_now = asyncio.Event()
         self._is_readable = False
 
@@ -73,13 +70,15 @@ class RoutingMonitor:
             try:
                 self._update(*await self._read(self.client))
                 self._is_readable = True
-                self._problems.forget_all()
+                self._reporter.condition.clear(self.name)
             except RoutingDaemonError as error:
                 self._is_readable = False
                 self._forget_sessions()
                 text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
-                if len(self._problems) < MAX_LOGGED_PROBLEMS and self._problems.is_new(text):
-                    log.warning(text)
+                what = "the routing daemon does not answer, so the addresses may not be announced"
+                remedy = "start it, or correct `routing_daemon`"
+                problem = Problem("routing_daemon_silent", what, self.name, str(error), remedy)
+                self._reporter.condition.report(problem, text)
             except Exception as error:  # a bug must not end the polling
                 log.internal_error("the routing monitor", error)
             interval = FAST_POLL_INTERVAL if self._monitor.has_pending else self._block.poll
@@ -103,7 +102,7 @@ class RoutingMonitor:
                 problem = str(error)
             await asyncio.sleep(FAST_POLL_INTERVAL)
         if problem:
-            log.warning(f"Withdrawal of {len(withdrawn)} {name} is not confirmed: {problem}; continuing")
+            log.event(f"Withdrawal of {len(withdrawn)} {name} is not confirmed: {problem}; continuing")
 
     async def _read(self, client: RoutingDaemonClient) -> tuple[list[Session], Exports]:
         sessions = await client.sessions()
@@ -116,9 +115,8 @@ class RoutingMonitor:
             if session.name not in before or before[session.name].established != session.established:
                 text = f"BGP session {session.name} to {session.neighbour} is {session.state.lower()}"
                 kind = "session_up" if session.established else "session_down"
-                self._reporter.log_event(
-                    kind, text, is_warning=not session.established, peer=session.neighbour
-                )
+                problem = "" if session.established else "bgp_session_down"
+                self._reporter.log_event(kind, text, problem=problem, peer=session.neighbour)
         self._report_mismatches()
         if before != self.sessions:
             self._on_session_change()
@@ -129,7 +127,9 @@ class RoutingMonitor:
         new, ended = self._monitor.compare(mismatches, self._clock())
         for mismatch in new:
             text = f"{self._title(mismatch.address)} {mismatch}"
-            self._reporter.log_event(mismatch.kind.value, text, vip=mismatch.address, is_warning=True)
+            self._reporter.log_event(
+                mismatch.kind.value, text, vip=mismatch.address, problem="export_mismatch"
+            )
         for mismatch in ended:
             route = f"{self._title(mismatch.address)} {mismatch.address}"
             text = f"{route}: export to {mismatch.session} is correct again"
@@ -149,6 +149,18 @@ class RoutingMonitor:
             if peer.address not in neighbours:
                 what = f"the routing daemon has no session with {peer.address}"
                 yield Problem("peer_not_configured", what, f"peer {peer.name}", remedy=remedy)
+
+    def lost_sessions(self, lost_uplinks: Collection[str]) -> Iterator[Problem]:
+        """Yield those that no other problem explains. Without `peer` blocks the routing daemon may have
+        sessions that do not concern us, so one that works is enough."""
+        peers = self._block.peers
+        if not self._is_readable or (not peers and any(each.established for each in self.sessions.values())):
+            return
+        needed = {peer.address for peer in peers if peer.uplink not in lost_uplinks}
+        for session in self.sessions.values():
+            if not session.established and (not peers or session.neighbour in needed):
+                what, remedy = "the BGP session is not established", "check the peer, and the way to it"
+                yield Problem("bgp_session_down", what, f"peer {session.neighbour}", session.state, remedy)
 
     def _forget_sessions(self) -> None:
         """Treat all sessions as not established while the routing daemon does not answer."""

@@ -122,8 +122,8 @@ class UplinkMonitor:
     def _log_uplink(self, name: str, uplink: UplinkStatus) -> None:
         state = uplink.state.value
         text = f"Uplink {name} is {state}" + (f": {uplink.detail}" if uplink.detail else "")
-        is_warning = uplink.state is not UplinkState.UP
-        self._reporter.log_event(f"uplink_{state}", text, uplink=name, is_warning=is_warning)
+        problem = "" if uplink.state is UplinkState.UP else "uplink_not_up"
+        self._reporter.log_event(f"uplink_{state}", text, uplink=name, problem=problem)
 
     def _log_best(self, before: Iterable[UplinkStatus]) -> None:
         """Log a change that affects the node as a whole."""
@@ -132,9 +132,9 @@ class UplinkMonitor:
             return
         if best is UplinkState.DOWN:
             text = "All uplinks are down, withdrawing all VIPs"
-            self._reporter.log_event("uplinks_lost", text, is_warning=True)
+            self._reporter.log_event("uplinks_lost", text, problem="uplink_not_up")
         elif best is UplinkState.DEGRADED:
             text = "No uplink has an established BGP session"
-            self._reporter.log_event("uplinks_degraded", text, is_warning=True)
+            self._reporter.log_event("uplinks_degraded", text, problem="uplink_not_up")
         elif was is not None:
             self._reporter.log_event("uplinks_back", "Uplink restored")

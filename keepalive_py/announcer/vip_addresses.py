@@ -4,7 +4,7 @@ interface to which its local routes lead."""
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from keepalive_py.announcer.announcement import Announcement
@@ -18,6 +18,7 @@ from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
+from keepalive_py.problem import Problem, Severity
 
 POSITIONS: Final = {
     VipState.NOT_ANNOUNCED: Position.HOLD,
@@ -60,6 +61,19 @@ class VipAddresses:
             interfaces[Position.HOLD] = block.not_announced_interface
         self._placement = AddressPlacement(kernel, self._ownership, interfaces, gap=delete_before_add)
         self._drifted: frozenset[Address] = frozenset()
+        self._foreign: list[tuple[Address, str]] = []
+
+    def problems(self) -> Iterator[Problem]:
+        if self.error:
+            what = "the virtual addresses are not on the interfaces of their states"
+            remedy = "mend the cause; the update is repeated"
+            yield Problem("address_update_failed", what, "", self.error, remedy, Severity.CRITICAL)
+        for address in sorted(self._drifted, key=str):
+            what, remedy = "another program has moved it", "move it back, or set `drift repair`"
+            yield Problem("address_misplaced", what, f"VIP {address}", remedy=remedy)
+        for address, name in self._foreign:
+            what, remedy = "another program has added it, so health does not move it", "delete it there"
+            yield Problem("address_misplaced", what, f"VIP {address} on {name}", remedy=remedy)
 
     async def load(self) -> Announcement:
         """Make the interfaces. Return what is announced already."""
@@ -88,7 +102,7 @@ class VipAddresses:
             self._log_outcome(await self._kernel.run(self._placement.place, positions, repair=repair))
         except (KeepaliveError, OSError) as error:
             self.needs_update, self.error = True, str(error)
-            self._reporter.warn_once(f"Address update failed: {error}; retrying")
+            self._reporter.warn_once("address_update_failed", f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._kernel.run(self._placement.prepare)
         if announcement.local.ranges and not announcement.takes_answers:
@@ -100,7 +114,7 @@ class VipAddresses:
             await self._kernel.run(change, LOCAL_INTERFACE)
         except (KeepaliveError, OSError) as error:
             self.needs_update = True
-            self._reporter.warn_once(f"Cannot switch the local routes: {error}; retrying")
+            self._reporter.warn_once("export_mismatch", f"Cannot switch the local routes: {error}; retrying")
 
     async def remove_all(self) -> None:
         """Raise KeepaliveError, OSError."""
@@ -121,14 +135,16 @@ class VipAddresses:
         for address in outcome.left:
             if address not in self._drifted:
                 text = f"VIP {address} was moved by another program, not restored (`drift report`)"
-                self._reporter.log_event("vip_drifted", text, vip=address, is_warning=True)
+                self._reporter.log_event("vip_drifted", text, vip=address, problem="address_misplaced")
                 self._drift.report(text)
-        self._drifted = frozenset(outcome.left)
+        self._drifted, self._foreign = frozenset(outcome.left), list(outcome.foreign)
         for address, name in outcome.foreign:
             self._reporter.warn_once(
-                f"VIP {address} on {name} is not managed by keepalive-py, ignoring it", address=str(address)
+                "address_misplaced",
+                f"VIP {address} on {name} is not managed by keepalive-py, ignoring it",
+                address=str(address),
             )
         self.error = next(iter(outcome.refused), "")
         for text in outcome.refused:
             self.needs_update = True
-            self._reporter.warn_once(f"Address update failed: {text}; retrying")
+            self._reporter.warn_once("address_update_failed", f"Address update failed: {text}; retrying")

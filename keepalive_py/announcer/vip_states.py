@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
@@ -16,11 +16,19 @@ from keepalive_py.announcer.vips import Vip, vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
-from keepalive_py.health.eligibility import Eligibility, ServiceStatus, Tristate, VipStatus, eligibility
+from keepalive_py.health.eligibility import (
+    Eligibility,
+    EligibilityReason,
+    ServiceStatus,
+    Tristate,
+    VipStatus,
+    eligibility,
+)
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 
 
@@ -165,6 +173,28 @@ class VipStates:
             text += ", damped"
         self._reporter.log_event(f"vip_{policy.state.value}", text, vip=address, reason=result.why.value)
 
+    def problems(self) -> Iterator[Problem]:
+        """Yield the addresses that are held back by more than a drain or the usual delays."""
+        for address, policy in self.policies.items():
+            result = self._eligibilities.get(address)
+            if policy.state is not VipState.NOT_ANNOUNCED or result is None:
+                continue
+            if result.standing is Tristate.NO or result.why is EligibilityReason.MODULE:
+                what, remedy = f"is not announced ({result.why.value})", "see keepalive-ctl announcer status"
+                yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
+            elif damping := self._damping(policy):
+                what = "is not announced, because it was withdrawn too often"
+                remedy = "wait, or set `damping_half_life 0` and reload"
+                yield Problem("address_damped", what, f"VIP {address}", damping, remedy)
+
+    def _damping(self, policy: VipPolicy) -> str:
+        now = self._source.clock()
+        if policy.state is not VipState.NOT_ANNOUNCED or not policy.is_damped(now):
+            return ""
+        return time.strftime(
+            "damped until %H:%M:%S", time.localtime(time.time() + policy.damped_until(now) - now)
+        )
+
     def status(self, exports: Exports) -> dict[str, Any]:
         """Return the addresses as JSON. `exports` are the exported addresses by session."""
         return {str(address): self._vip_status(address, exports) for address in self.policies}
@@ -183,7 +213,9 @@ class VipStates:
         policy, drain = self.policies[address], self._drain_of(address)
         return {
             "state": policy.state.value,
-            "why": str(self._eligibilities.get(address, "")),
+            "why": "; ".join(
+                filter(None, (self._damping(policy), str(self._eligibilities.get(address, ""))))
+            ),
             "damped": policy.is_damped(self._source.clock()),
             "drained_by": "" if drain is None else drain.by,
             "drain_reason": "" if drain is None else drain.reason,

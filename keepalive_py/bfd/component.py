@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py.bfd import SpeakerThread
@@ -13,11 +13,13 @@ from keepalive_py.bfd.conflicts import conflicts
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers.bfd import BfdCheck
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.config.model import Config
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.problem import Problem
-from keepalive_py.system import log, succession
+from keepalive_py.system import succession
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.subprocesses import Process, start_python
 from keepalive_py.system.succession import Predecessor
 
@@ -48,6 +50,8 @@ class BfdChecks(Component):
         self.on_session: Callable[[str, Verdict], None] = lambda name, verdict: None  # for VRRP
         self._has_sessions = False
         self._conflicts: dict[str, str] = {}
+        self._instances: Mapping[str, BfdInstance] = {}
+        self._condition = Condition()
         self._stand_in: Predecessor | None = None
         self._process: Process | None = None  # of the stand-in
 
@@ -59,9 +63,11 @@ class BfdChecks(Component):
             if isinstance(checker.config, BfdCheck):
                 checks[checker.config.name].append(checker)
         self._checks = dict(checks)
-        instances = config.bfd_instances
+        instances = self._instances = config.bfd_instances
         used = checks.keys() | tracked_sessions(config)
-        self._conflicts = conflicts(config, used)
+        before, self._conflicts = self._conflicts, conflicts(config, used)
+        changed = before.keys() ^ self._conflicts.keys()
+        self._condition.retain(f"bfd_instance {name}" for name in (used & instances.keys()) - changed)
         used -= self._conflicts.keys()
         self._has_sessions = not used.isdisjoint(instances)
         if (stand_in := succession.find("BFD")) is not None:
@@ -75,8 +81,11 @@ class BfdChecks(Component):
                 self._on_session_change(name, verdict)
 
     def _on_session_change(self, name: str, verdict: Verdict) -> None:
-        if isinstance(verdict, Unknown):
-            log.warning(f"bfd_instance {name}: {verdict.detail}; servers unchanged, retrying", instance=name)
+        if not isinstance(verdict, Unknown):
+            self._condition.clear(f"bfd_instance {name}")
+        elif name in self._instances:
+            text = f"bfd_instance {name}: {verdict.detail}; servers unchanged, retrying"
+            self._condition.report(self._problem_of(name, verdict), text, instance=name)
         for checker in self._checks.get(name, ()):
             self._on_verdict(checker, verdict)
         self.on_session(name, verdict)
@@ -84,12 +93,13 @@ class BfdChecks(Component):
     def status(self) -> dict[str, Any]:
         return {"dropped_packets": self.speaker.dropped_packets()}
 
-    def problems(self) -> Iterable[Problem]:
-        remedy = "give it a source_ip that BGP does not use, or set `bfd off` for the peer"
-        return [
-            Problem("bfd_conflict", "the session does not run", f"bfd_instance {name}", why, remedy)
-            for name, why in self._conflicts.items()
-        ]
+    def _problem_of(self, name: str, verdict: Unknown) -> Problem:
+        what, where = "the session does not run", f"bfd_instance {name}"
+        if name in self._conflicts:
+            remedy = "give it a source_ip that BGP does not use, or set `bfd off` for the peer"
+            return Problem("bfd_conflict", what, where, self._conflicts[name], remedy)
+        evidence = f"from {self._instances[name].source or 'any address'}: {verdict.detail}"
+        return Problem("bfd_off", what, where, evidence, "give this node the address, and free the port")
 
     async def prepare_upgrade(self) -> str:
         """Start the process that runs the sessions between the two programs."""

@@ -64,7 +64,7 @@ class SpeakerThread:
             self._speaker.resume(*succession.ask(stand_in.end, succession.TAKE))
         except OSError as error:
             self._home.call_soon_threadsafe(
-                log.warning, f"Cannot continue the BFD sessions: {error}; starting them again"
+                log.event, f"Cannot continue the BFD sessions: {error}; starting them again"
             )
         finally:
             self._home.call_soon_threadsafe(lambda: stand_in.dismiss(cleans_up=False))

@@ -25,6 +25,7 @@ from keepalive_py.kernel import namespaces
 from keepalive_py.system import forked, identity, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
+from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
@@ -60,11 +61,19 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
         log_setup.configure(options, ident)
     except ForeignFile as error:
         log_setup.configure(dataclasses.replace(options, log_file=None, log_syslog=True), ident)
-        log.logger.error(f"Cannot use log file {error.filename}: {error.strerror}; logging to syslog")
+        text = f"Cannot use log file {error.filename}: {error.strerror}; logging to syslog"
+        report_until_restart(error.filename, error, text, is_error=True)
     except OSError as error:
         print(f"Unable to open log file {options.log_file}: {error.strerror}", file=sys.stderr)
         return False
     return True
+
+
+def report_until_restart(path: str, error: Exception, text: str, *, is_error: bool = False) -> None:
+    problem = dataclasses.replace(
+        unwritten(path, str(error)), remedy="mend the cause, and restart the daemon"
+    )
+    Condition().report(problem, text, is_error=is_error)
 
 
 def read_and_run(options: Options, words: Sequence[str], starter: Starter | None) -> int:
@@ -82,20 +91,20 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
         ready = load_at_start(options)
     if ready.instead_of is not None:
         log.log_diagnostics(ready.instead_of.errors)
-        log.logger.error(f"Generation {ready.generation} runs instead of the files: {ready.why}")
+        log.event(f"Generation {ready.generation} runs instead of the files: {ready.why}", is_error=True)
     log.log_diagnostics(ready.diagnostics)
     if start_obstacle(options, ready):
         return reject(options, ready)
     open_logs(options, ready.settings)
     for remark in ready.remarks:
-        log.warning(remark)
+        log.event(remark)
     try:
         return enter_namespace(options, ready, starter)
     except AlreadyRunning:
         log.info("daemon is already running")
         return EXIT_OK
     except ConflictError as error:
-        log.logger.error(str(error))
+        log.event(str(error), is_error=True)
         if not (options.log_console and options.foreground):
             print(f"keepalive-py: {error}", file=sys.stderr)
         return EXIT_TABLE_MANAGED
@@ -119,7 +128,7 @@ def reject(options: Options, ready: LoadedConfig) -> int:
     if not (options.log_console and options.foreground):
         print_diagnostics(ready.diagnostics, sys.stderr)
     status = ready.exit_status_at_start
-    log.logger.error(f"Cannot run the configuration, exit status {status}")
+    log.event(f"Cannot run the configuration, exit status {status}", is_error=True)
     return status
 
 
@@ -129,7 +138,7 @@ def enter_namespace(options: Options, ready: LoadedConfig, starter: Starter | No
         try:
             namespaces.enter(name)
         except OSError as error:
-            log.logger.error(f"Unable to set network namespace {name} - exiting: {error.strerror}")
+            log.event(f"Unable to set network namespace {name} - exiting: {error.strerror}", is_error=True)
             return EXIT_FATAL
     return lock_and_run(options, ready, paths(options, ready.settings), starter)
 
@@ -157,12 +166,13 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
     except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
-        log.logger.error(
-            f"{error.filename}: {error.strerror}; run as root, or name other pid files with -p and -c"
+        log.event(
+            f"{error.filename}: {error.strerror}; run as root, or name other pid files with -p and -c",
+            is_error=True,
         )
         return EXIT_PERMISSION
     except OSError as error:
-        log.logger.error(f"{error.filename or 'keepalive-py'}: {error.strerror}")
+        log.event(f"{error.filename or 'keepalive-py'}: {error.strerror}", is_error=True)
         return EXIT_FATAL
     finally:
         for pid_file in held:
@@ -175,7 +185,7 @@ def hold_pid_file(held: list[PidFile], path: str) -> None:
         try:
             held.append(PidFile(path))
         except (AlreadyRunning, OSError) as error:
-            log.warning(f"Cannot write {path}: {error}; running without it")
+            report_until_restart(path, error, f"Cannot write {path}: {error}; running without it")
         else:
             write_pid(held[-1:], os.getpid())
 
@@ -186,7 +196,9 @@ def write_pid(files: Sequence[PidFile], pid: int) -> None:
         try:
             pid_file.write(pid)
         except OSError as error:
-            log.warning(f"Cannot write {pid_file.path}: {error.strerror}; running without it")
+            report_until_restart(
+                pid_file.path, error, f"Cannot write {pid_file.path}: {error.strerror}; running without it"
+            )
 
 
 def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
@@ -231,9 +243,9 @@ def run_daemon(
     options: Options, ready: LoadedConfig, files: Paths, hold_checkers_pid: Callable[[], None]
 ) -> int:
     reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
-    process.allow_core_files(options, log.warning)
-    process.raise_descriptor_limit(log.warning)
-    own = process.OwnProcess(options, log.warning)
+    process.allow_core_files(options, log.event)
+    process.raise_descriptor_limit(log.event)
+    own = process.OwnProcess(options, log.event)
     own.apply(ready.settings)
     if ready.config is not None and ready.config.vrrp_instances:
         forked.confirm(options.namespace or ready.settings.net_namespace or "")

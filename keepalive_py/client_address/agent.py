@@ -25,9 +25,12 @@ from keepalive_py.control.http.resource import JSON_TYPE, Call, RawResponse, Res
 from keepalive_py.control.http.unix_socket import load_server
 from keepalive_py.control.metrics import Exposition, module_metrics
 from keepalive_py.control.resources.metrics import METRICS_TYPE
+from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.net import Endpoint
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.entropy import Deferred
 
 if TYPE_CHECKING:
@@ -38,6 +41,7 @@ __all__ = ["Agent", "agent_resources"]
 WORDS: Final = {Tristate.YES: "ok", Tristate.UNKNOWN: "unknown", Tristate.NO: "failed"}
 PLAIN_TYPE: Final = "text/plain; charset=utf-8"
 NO_HOST: Final[Any] = None  # the resources below need no balancer's daemon
+FAILURE: Final = Problem("control_not_served", "Cannot listen", remedy="correct `listen` in the block `toa`")
 
 
 class Agent:
@@ -47,25 +51,30 @@ class Agent:
         self._resources = agent_resources(modules)
         self._servers: dict[Endpoint, Server] = {}
         self._deferred = Deferred()
+        self._condition = Condition()
 
     async def listen(self, addresses: Iterable[Endpoint]) -> None:
-        """Listen at these addresses and at no others. An address that fails is logged, and tried again at the
-        next call."""
+        """Listen at these addresses and at no others. An address that fails is tried again."""
         configured = set(addresses)
         if configured:
-            await self._deferred.run(lambda: self._listen(configured))
+            await self._deferred.run(lambda: self._condition.keep(lambda: self._listen(configured), FAILURE))
         else:
             await self._deferred.cancel()
+            await self._condition.end()
             await self._listen(configured)
 
-    async def _listen(self, configured: set[Endpoint]) -> None:
+    async def _listen(self, configured: set[Endpoint]) -> list[Problem]:
+        problems = []
         for address in self._servers.keys() - configured:
             await self._servers.pop(address).close()
         for address in sorted(configured - self._servers.keys(), key=str):
             try:
                 self._servers[address] = await self._serve(address)
             except OSError as error:
-                log.warning(f"Cannot listen on {address}: {error.strerror or error}")
+                problems.append(
+                    replace(FAILURE, what=f"Cannot listen on {address}", evidence=evidence_of(error))
+                )
+        return problems
 
     async def _serve(self, address: Endpoint) -> Server:
         await load_server()

@@ -173,7 +173,11 @@ class ModuleKeeper(Component):
                 self._log_state(state)
             for text in (state.error, *state.warnings):
                 if text and self._logged.is_new(name, text):
-                    log.warning(text if text.startswith("module ") else f"module {name}: {text}")
+                    line = text if text.startswith("module ") else f"module {name}: {text}"
+                    if text == state.error:
+                        log.condition("toa_module", line)
+                    else:  # a counter has grown
+                        log.event(line)
         if _standings(old) != _standings(states):
             self._on_change()
 
@@ -181,8 +185,11 @@ class ModuleKeeper(Component):
         is_error = state.standing is Tristate.NO and not state.wanted.config.optional
         details = "; ".join(str(result) for result in state.results or () if result.detail and result.decides)
         text = f"Module {state.name}: {state.word()}" + (f" ({details})" if details else "")
-        level = log.logger.error if is_error else log.logger.info
-        level(text, kind="module", module=state.name, standing=state.standing.value)
+        fields = {"kind": "module", "module": state.name, "standing": state.standing.value}
+        if is_error:
+            log.condition("toa_module", text, is_error=True, **fields)
+        else:
+            log.info(text, **fields)
 
     # In a thread.
 

@@ -126,7 +126,10 @@ class Follower:
         self.error = reason
         if not self._is_loss_logged:
             self._is_loss_logged = True
-            log.warning(f"Cluster: cannot follow etcd: {reason}; keeping the last known state, retrying")
+            log.condition(
+                "etcd_unreachable",
+                f"Cluster: cannot follow etcd: {reason}; keeping the last known state, retrying",
+            )
 
 
 async def group_by_prefix(items: Mapping[str, Item]) -> dict[str, dict[str, Item]]:

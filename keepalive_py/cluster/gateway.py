@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.problem import Problem
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.late_imports import load
 
 if TYPE_CHECKING:
@@ -70,26 +72,27 @@ class Gateway:
         self._session: ClientSession | None = None
         self._certificates: list[bytes] = []  # the content of the files that the session has read
         self._token = ""
+        self._renewal = Condition()
 
     def add_endpoints(self, urls: Iterable[str]) -> None:
         self.endpoints = tuple(dict.fromkeys((*self._block.endpoints, self.endpoint, *urls)))
 
     async def renew_certificates(self) -> None:
         """Connect anew if the files have changed. Files that cannot be used replace nothing."""
-        if self._session is None:
+        what, remedy = "keeping the previous certificates", "correct the files"
+        await self._renewal.keep(self._renew, Problem("certificate_not_renewed", what, "cluster", "", remedy))
+
+    async def _renew(self) -> None:
+        """Raises OSError."""
+        if self._session is None or await asyncio.to_thread(_certificates, self._block) == self._certificates:
             return
-        try:
-            if await asyncio.to_thread(_certificates, self._block) == self._certificates:
-                return
-            await asyncio.to_thread(_tls_context, self._block)
-        except OSError as error:
-            log.warning(f"Cluster: keeping the previous certificates: {error.filename}: {error.strerror}")
-            return
+        await asyncio.to_thread(_tls_context, self._block)
         log.info("Cluster: the certificates have changed, connecting anew")
         session, self._session = self._session, None
         await session.close()
 
     async def close(self) -> None:
+        await self._renewal.end()
         if self._session is not None:
             await self._session.close()
 

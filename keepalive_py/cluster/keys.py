@@ -36,7 +36,10 @@ class Keys(Generic[T]):
             return self._kind.decode(text or "{}", lambda value: self._parse(name, value))
         except Unreadable as error:
             self.unreadable[name] = error
-            log.warn_ratelimited(f"Cluster: the value of {self._kind.name}{name} is {error}, ignoring it")
+            log.frequent_condition(
+                "stored_data_unreadable",
+                f"Cluster: the value of {self._kind.name}{name} is {error}, ignoring it",
+            )
             return None
 
     def problems(self, prefix: str) -> Iterator[Problem]:

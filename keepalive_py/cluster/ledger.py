@@ -15,6 +15,7 @@ from keepalive_py.cluster.decisions.orders import Action, Decision, Order, Store
 from keepalive_py.cluster.etcd import ABSENT, NO_LEASE, EtcdClient, EtcdError, EtcdFull, Item, Write
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
+from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -29,7 +30,6 @@ FILE: Final = Format("cluster_orders.json", 1)
 DELETED_BY: Final = "deleted_by"  # a value with this field stands for a deletion by that operator
 LEASE_SLACK: Final = 60.0  # seconds from the end of an order until etcd deletes its key
 MAX_ATTEMPTS: Final = 5
-RETRY_INTERVAL: Final = 3.0  # seconds
 COLLECT_INTERVAL: Final = 3600.0  # seconds
 
 
@@ -169,21 +169,23 @@ class Ledger:
 
     async def run(self) -> None:
         """Give etcd the records and orders that it lacks, while this node follows it."""
-        while True:
-            self._is_due.clear()
-            for name in sorted(self._pending):
+        with WriteFailures() as failures:
+            while True:
+                self._is_due.clear()
+                for name in sorted(self._pending):
+                    try:
+                        await self._reconcile(name)
+                    except EtcdError as error:
+                        await failures.wait_after(f"{RECORDS}{name}", error)
+                        self._is_due.set()
+                        break
+                else:
+                    failures.clear()
                 try:
-                    await self._reconcile(name)
-                except EtcdError as error:
-                    log.warn_ratelimited(f"Cluster: cannot write {RECORDS}{name}: {error}; retrying")
-                    await asyncio.sleep(RETRY_INTERVAL)
-                    self._is_due.set()
-                    break
-            try:
-                async with asyncio.timeout(COLLECT_INTERVAL):
-                    await self._is_due.wait()
-            except TimeoutError:
-                await self._settle(self.known)
+                    async with asyncio.timeout(COLLECT_INTERVAL):
+                        await self._is_due.wait()
+                except TimeoutError:
+                    await self._settle(self.known)
 
     async def _reconcile(self, name: str) -> None:
         """If a condition fails, the watch brings the reason, and with it another attempt."""
@@ -197,7 +199,7 @@ class Ledger:
             # Nodes of earlier releases take the third key as a sign that they need not repair.
             writes = [*await self._writes(name, order), Write(REPAIR_KEY, f"{self._node} {time.time():.3f}")]
             if await self._client.commit(expected, writes):
-                log.warning(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
+                log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
         elif decision.action is Action.COLLECT:
             horizon = Order(0.0, 0, None, max(order.noted_at, self._horizon()))
             expected[RECORDS + HORIZON] = self._items.get(RECORDS + HORIZON, ABSENT).revision

@@ -11,6 +11,7 @@ from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_
 from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, parse_record
 from keepalive_py.cluster.ledger import Change, Ledger
+from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.node.drains import Drain
@@ -22,7 +23,6 @@ __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
 MAINTENANCE: Final = "maintenance"  # the key
 VALUE: Final = Format(MAINTENANCE, 1)
 DRAINED: Final = "drained"  # an action that a restart does not end
-RETRY_INTERVAL: Final = 1.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,21 +109,22 @@ class MaintenanceLock:
         try:
             await self._reconcile(ledger)
         except EtcdError as error:
-            log.warning(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
+            log.event(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
             self.changed.set()
 
     async def run(self, ledger: Ledger) -> None:
         """Catch up on what etcd has missed, while this node follows it."""
-        while True:
-            self.changed.clear()
-            try:
-                if self._correction(self.outage) is not None:
-                    await self._reconcile(ledger)
-            except EtcdError as error:
-                log.warn_ratelimited(f"Cluster: cannot write the maintenance lock: {error}; retrying")
-                await asyncio.sleep(RETRY_INTERVAL)
-            else:
-                await self.changed.wait()
+        with WriteFailures() as failures:
+            while True:
+                self.changed.clear()
+                try:
+                    if self._correction(self.outage) is not None:
+                        await self._reconcile(ledger)
+                except EtcdError as error:
+                    await failures.wait_after("the maintenance lock", error)
+                else:
+                    failures.clear()
+                    await self.changed.wait()
 
     async def _reconcile(self, ledger: Ledger) -> None:
         async with self._writing:

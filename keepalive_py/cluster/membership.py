@@ -136,7 +136,7 @@ class Membership:
         await cancel_and_wait(self._tasks)
         outage = self._lock.outage
         if is_stop and outage is not None and outage.node != self.node:
-            log.warning(f"Cluster: this node stops although {outage}")
+            log.event(f"Cluster: this node stops although {outage}")
         with contextlib.suppress(ApiError, EtcdError, TimeoutError):
             if not self._follower.error:
                 async with asyncio.timeout(CLOSE_TIMEOUT):
@@ -149,7 +149,7 @@ class Membership:
     async def _on_read(self, snapshot: Snapshot) -> None:
         is_older = self._position.is_outdated(snapshot)
         if is_older:
-            log.warning(
+            log.event(
                 f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
                 f"not {self._position.revision}), restoring what it has lost"
             )

@@ -89,7 +89,9 @@ class Presence:
             await self._client.put(NODES + self.node, NODE.encode(state), self._lease)
         except EtcdFull as error:
             if not self.is_full:
-                log.warning(f"Cluster: cannot publish the state of this node: {error}; retrying")
+                log.condition(
+                    "etcd_full", f"Cluster: cannot publish the state of this node: {error}; retrying"
+                )
             self.is_full = True
             return published
         self.is_full, self._written_at = False, asyncio.get_running_loop().time()

@@ -248,9 +248,10 @@ class Registrations:
                 self._missing.discard(name)
                 self._is_changed = True
             if count := len(self.lapses[pool].kept.keys() - before.kept.keys()):
-                log.warning(
+                log.condition(
+                    "registration_lost",
                     f"Cluster: {count} real server(s) of pool {pool} have lost their lease, more than "
-                    "max_lease_removals allows; keeping them while their checks pass"
+                    "max_lease_removals allows; keeping them while their checks pass",
                 )
 
     async def _save(self) -> None:
@@ -266,7 +267,12 @@ class Registrations:
     async def _apply_pools(self, wanted: PoolTexts) -> None:
         refused, before = await self._offer(wanted), self._accepted
         for pool, why in refused.items() - self._refused.items():
-            log.logger.error(f"Cluster: pool {pool} stays as it is: {why}", kind="pool_refused")
+            log.condition(
+                "pool_refused",
+                f"Cluster: pool {pool} stays as it is: {why}",
+                kind="pool_refused",
+                is_error=True,
+            )
         self._refused = refused
         self._accepted = PoolTexts(
             merged(wanted.files, before.files, refused), merged(wanted.values, before.values, refused)

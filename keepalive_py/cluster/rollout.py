@@ -22,6 +22,7 @@ from keepalive_py.control.http.errors import ApiError, bad_request, not_found, u
 from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format
 
@@ -29,7 +30,6 @@ __all__ = ["CONFIGURATION", "FILE", "Rollout"]
 
 CONFIGURATION: Final = "configuration"  # the key of the newest version
 VALUE: Final = Format(CONFIGURATION, 1)
-RETRY_INTERVAL: Final = 1.0  # seconds
 
 
 class Rollout:
@@ -105,7 +105,7 @@ class Rollout:
 
     async def run(self) -> None:
         """Take each version when it is the turn of this node."""
-        local, is_resumed = self.local, False
+        local, is_resumed, pause = self.local, False, 0.0
         if local.failed is not None and local.failed.is_complete and local.trial is None:
             local.failed = None  # the others run it, so the cause was here, and a restart may have removed it
         while self._block.config_file:
@@ -116,11 +116,13 @@ class Rollout:
                     is_resumed = True
                 if self.newest is not None:
                     await self._step(self.newest)
-                self._obstacle = ""
+                self._obstacle, pause = "", 0.0
             except (EtcdError, OSError, ApiError) as error:
                 self._obstacle = str(error)
-                log.warn_ratelimited(f"Cluster: the newest version has to wait: {error}; retrying")
-                await asyncio.sleep(RETRY_INTERVAL)
+                log.frequent_condition(
+                    "version_waits", f"Cluster: the newest version has to wait: {error}; retrying"
+                )
+                await asyncio.sleep(pause := next_pause(pause))
             else:
                 await self.changed.wait()
 
@@ -198,7 +200,7 @@ class Rollout:
     async def _go_back(self, failed: Version, good: Version) -> None:
         """Publish the last good version again. If that fails as well, it is not published a third time."""
         content = await self._content(good)
-        log.warning(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
+        log.event(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
         reason = f"back to version {good.number}"
         draft = Version(
             0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)

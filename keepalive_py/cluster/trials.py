@@ -37,7 +37,7 @@ class Trials:
         elif is_judged:
             await self._end(trial)
         elif not self._switch.is_in_use:
-            log.warning(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
+            log.event(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
             await self._undo(trial)
 
     async def drop_unless(self, wanted: Version | None) -> None:
@@ -74,10 +74,15 @@ class Trials:
 
     async def _fail(self, trial: Trial, failure: str) -> None:
         number = trial.version.number
-        log.logger.error(f"Cluster: version {number} stops here: {failure}", kind="rollout_stopped")
+        log.condition(
+            "version_failed",
+            f"Cluster: version {number} stops here: {failure}",
+            kind="rollout_stopped",
+            is_error=True,
+        )
         self._local.failed = replace(trial.version, failure=failure)
         await self._local.save()
-        log.warning(f"Cluster: going back to the previous {self._path}: {failure}")
+        log.event(f"Cluster: going back to the previous {self._path}: {failure}")
         await self._end(trial)
 
     async def _end(self, trial: Trial) -> None:
@@ -100,7 +105,10 @@ class Trials:
             known |= {local.trial.previous, local.trial.version.digest}
         if content is not None and digest_of(content) not in known:
             copy = await asyncio.to_thread(local.keep_copy, self._path, content)
-            log.warning(f"Cluster: {self._path} was not published, and is replaced; a copy is in {copy}")
+            log.condition(
+                "edit_replaced",
+                f"Cluster: {self._path} was not published, and is replaced; a copy is in {copy}",
+            )
             if local.running is not None:  # a node that joins has no edit, but any file
                 local.edit = copy
                 await local.save()

@@ -83,5 +83,5 @@ class Versions:
         try:
             return await asyncio.to_thread(zlib.decompress, base64.b64decode(item.value))
         except (ValueError, zlib.error):
-            log.warn_ratelimited(f"Cluster: the value of {name} is damaged, ignoring it")
+            log.frequent_event(f"Cluster: the value of {name} is damaged, ignoring it")
             return None

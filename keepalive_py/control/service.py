@@ -9,10 +9,9 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.control import ControlApi, Webhook
 from keepalive_py.config.model import Config
 from keepalive_py.control.backend import Backend
-from keepalive_py.control.http.errors import ErrorFunction, LogFunction
+from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.control.webhooks import Post, Webhooks
-from keepalive_py.problem import Problem
 
 
 class ControlService(Component):
@@ -20,10 +19,10 @@ class ControlService(Component):
 
     name = "control"
 
-    def __init__(self, host: Backend, warn: LogFunction, internal_error: ErrorFunction, post: Post) -> None:
+    def __init__(self, host: Backend, internal_error: ErrorFunction, post: Post) -> None:
         self.host = host
-        self.tcp = TcpListener(host, warn, internal_error)
-        self.webhooks = Webhooks(warn, post)
+        self.tcp = TcpListener(host, internal_error)
+        self.webhooks = Webhooks(post)
 
     async def prepare(self, config: Config) -> None:
         """Webhooks begin before the table and the checks, so that they get the first events."""
@@ -37,9 +36,6 @@ class ControlService(Component):
     def status(self) -> Mapping[str, Any]:
         """Return the state of each webhook."""
         return self.webhooks.status()
-
-    def problems(self) -> list[Problem]:
-        return [self.tcp.problem] if self.tcp.problem else []
 
     async def release(self, *, keep_table: bool) -> None:
         """Stop serving the API."""

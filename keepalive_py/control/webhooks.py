@@ -5,7 +5,7 @@
 A webhook has no queue of its own: like every reader of the event log it remembers a position, and sends the
 entries after it, many in one request if there are many. A failed request is retried at growing intervals for
 `retry` seconds. Events are lost after that, or when the webhook is more than `queue` events behind; they are
-counted and logged.
+counted and logged. The failure is a problem until a request succeeds.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ from keepalive_py import __version__
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.config.blocks.control import Webhook
 from keepalive_py.control.event_log import Entry, EventLog
-from keepalive_py.control.http.errors import LogFunction
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition, next_pause
 from keepalive_py.system.late_imports import load
 
 if TYPE_CHECKING:
     from aiohttp import ClientSession
 
 MAX_EVENTS_PER_REQUEST: Final = 100
-MIN_BACKOFF, MAX_BACKOFF = 1.0, 60.0  # seconds between two attempts
 RETRIABLE_STATUSES: Final = frozenset({408, 425, 429})  # other 4xx are final
 POLL_INTERVAL: Final = 0.02  # seconds, while the daemon stops
 
@@ -64,14 +65,13 @@ class DeliveryRejected(Exception):
 class Hook:
     """Sends events to one receiver."""
 
-    def __init__(self, block: Webhook, event_log: EventLog, warn: LogFunction, post: Post) -> None:
+    def __init__(self, block: Webhook, event_log: EventLog, post: Post) -> None:
         self.post = post
         self.block = block
         self.event_log = event_log
-        self.warn = warn
         self.position = event_log.number
         self.deliveries = Deliveries()
-        self.is_failing = False
+        self.condition = Condition()
         self.task = asyncio.get_running_loop().create_task(self.run(), name=f"webhook {block.name}")
 
     async def run(self) -> None:
@@ -112,7 +112,7 @@ class Hook:
             return
         body = body_of(self.event_log, entries)
         loop = asyncio.get_running_loop()
-        deadline, pause = loop.time() + self.block.retry, MIN_BACKOFF
+        deadline, pause = loop.time() + self.block.retry, next_pause(0.0)
         while True:
             try:
                 await self.post(session, self.block.url.text, body)
@@ -127,28 +127,29 @@ class Hook:
                     self.lose(len(entries), f"not delivered in {self.block.retry:g} s")
                     return
                 await asyncio.sleep(wait)
-                pause = min(pause * 2, MAX_BACKOFF)
+                pause = next_pause(pause)
             else:
                 self.on_delivery(len(entries))
                 return
 
     def on_delivery(self, count: int) -> None:
         self.deliveries.sent += count
-        if self.is_failing:
-            self.is_failing = False
-            self.warn(f"Webhook {self.block.name}: delivery works again")
+        self.condition.clear()
 
     def on_failure(self, reason: str) -> None:
         self.deliveries.failures += 1
         self.deliveries.last_failure = reason
-        if not self.is_failing:
-            self.is_failing = True
-            self.warn(f"Webhook {self.block.name}: delivery failed: {reason}; retrying")
+        where = f"webhook {self.block.name} at {origin_of(self.block.url.text)}"
+        remedy = "mend the receiver, or correct `url` and `header`; the next delivery ends this"
+        self.condition.report(
+            Problem("webhook_failing", "events are not delivered", where, reason, remedy),
+            f"Webhook {self.block.name}: delivery failed: {reason}; retrying",
+        )
 
     def lose(self, count: int, reason: str) -> None:
         if count:
             self.deliveries.lost += count
-            self.warn(f"Webhook {self.block.name}: {count} event(s) lost: {reason}")
+            log.event(f"Webhook {self.block.name}: {count} event(s) lost: {reason}")
 
     def status(self) -> dict[str, Any]:
         return {
@@ -209,9 +210,8 @@ def headers_of(block: Webhook) -> dict[str, str]:
 class Webhooks:
     """The webhooks of the running configuration. One whose block did not change keeps its position."""
 
-    def __init__(self, warn: LogFunction, post: Post = post) -> None:
+    def __init__(self, post: Post = post) -> None:
         self.post = post
-        self.warn = warn
         self.hooks: dict[str, Hook] = {}
 
     async def configure(self, blocks: Iterable[Webhook], event_log: EventLog) -> None:
@@ -220,13 +220,13 @@ class Webhooks:
         await self._stop([self.hooks.pop(name) for name in removed])
         for name, block in by_name.items():
             if name not in self.hooks:
-                self.hooks[name] = Hook(block, event_log, self.warn, self.post)
+                self.hooks[name] = Hook(block, event_log, self.post)
 
     async def close(self, timeout: float = 0.5) -> None:
         """Wait up to `timeout` seconds for the last events to be sent, then stop."""
         hooks, self.hooks = list(self.hooks.values()), {}
         deadline = asyncio.get_running_loop().time() + timeout
-        while any(hook.position < hook.event_log.number and not hook.is_failing for hook in hooks):
+        while any(hook.position < hook.event_log.number and not hook.condition.problems for hook in hooks):
             if asyncio.get_running_loop().time() > deadline:
                 break
             await asyncio.sleep(POLL_INTERVAL)
@@ -237,6 +237,7 @@ class Webhooks:
             hook.task.cancel()
             with contextlib.suppress(asyncio.CancelledError, Exception):
                 await hook.task
+            hook.condition.forget()
 
     def status(self) -> dict[str, Any]:
         return {name: hook.status() for name, hook in self.hooks.items()}

@@ -162,7 +162,7 @@ class Assembly:
         context = SnapshotContext(balancer, self.components, basic.started_at)
         self.dumps = BalancerDumps(context)
         self.backend = ControlBackend(context, requests, config_source(options), basic.started_monotonic)
-        control = ControlService(self.backend, log.warning, log.internal_error, host.post_webhook)
+        control = ControlService(self.backend, log.internal_error, host.post_webhook)
         self.backend.webhooks = control.status
 
         # `prepare`, `configure` and `close` go through the list from the top, `release` from the bottom.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -33,7 +33,7 @@ class BasicHost(VrrpHost):
 
     def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
         """It runs the checks, and all scripts but those of `create_launcher`."""
-        ring = open_ring(options.probe_engine, log.warning)
+        ring = open_ring(options.probe_engine, log.event)
         return Engine(registry=REGISTRY, on_error=log.checker_error, resolve=credentials, ring=ring)
 
     def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
@@ -42,8 +42,8 @@ class BasicHost(VrrpHost):
     def find_account(self, user: str, group: str | None) -> Account:
         return account(user, group)
 
-    def open_fifo(self, path: str, owner: Account | None, warn: Callable[[str], None]) -> Fifo:
-        return Fifo(path, owner, warn)
+    def open_fifo(self, path: str, owner: Account | None) -> Fifo:
+        return Fifo(path, owner)
 
     async def send_mail(
         self, settings: Mail, message: MailMessage, recipients: Sequence[str] | None

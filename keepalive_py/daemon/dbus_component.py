@@ -60,7 +60,7 @@ class DbusComponent(Component):
         except ImportError as error:
             remedy = "pip install 'keepalive_py[dbus]', and reload"
             self._missing = Problem("dbus_unavailable", "D-Bus needs dbus-fast", name, str(error), remedy)
-            log.warning(str(self._missing))
+            log.condition("dbus_unavailable", str(self._missing))
             return None
         return BusService(name, self._actions, self._vrrp.send_gratuitous)
 
@@ -71,11 +71,6 @@ class DbusComponent(Component):
     def problems(self) -> Iterator[Problem]:
         if self._missing is not None:
             yield self._missing
-        if self._service is not None and self._service.error:
-            remedy = "start the bus with a policy that allows the name, or set another `dbus_service_name`"
-            yield Problem(
-                "dbus_unavailable", "not on the bus", self._service.name, self._service.error, remedy
-            )
 
     async def close(self, *, keep_table: bool) -> None:
         service, self._service = self._service, None

@@ -72,7 +72,7 @@ class KeepalivedBeside(Component):
         other = await asyncio.to_thread(find_keepalived, reloader.options.config_file)
         if other is None:
             return None
-        log.warning(f"keepalived (pid {other.main_pid}) runs VRRP of this file: continuing as with --check")
+        log.event(f"keepalived (pid {other.main_pid}) runs VRRP of this file: continuing as with --check")
         reloader.options = replace(reloader.options, run_vrrp=False)
         return replace(reloader.running.loaded, config=without_vrrp(reloader.running.config))
 

@@ -44,7 +44,7 @@ class RealServer:
             loop.add_signal_handler(number, self.stopping.set)
         loop.add_signal_handler(signal.SIGHUP, self.reload_requested.set)
         if self.options.watch:
-            self.watch = FileWatch(self.reload_requested.set, log.warning)
+            self.watch = FileWatch(self.reload_requested.set, log.event)
         await self.configure(self.ready)
         await self.modules.wait_checked()
         self.systemd.ready()
@@ -68,9 +68,9 @@ class RealServer:
         self.ready = ready
         block = block_of(ready.config)
         if block is None:
-            log.warning("There is no toa block in the configuration: nothing to do")
+            log.event("There is no toa block in the configuration: nothing to do")
         elif not block.listen:
-            log.warning("toa has no listen address: load balancers cannot check the modules")
+            log.event("toa has no listen address: load balancers cannot check the modules")
         if self.watch is not None:
             self.watch.configure(ready.watched, ready.begun, ready.files)
         await self.modules.configure(ready.config)
@@ -94,7 +94,7 @@ class RealServer:
         ready = await asyncio.to_thread(load, self.options)
         log.log_diagnostics(ready.diagnostics)
         if ready.config is None or new_errors(self.ready.diagnostics, ready.diagnostics):
-            log.logger.error("Reload refused, the running configuration stays", kind="reload_refused")
+            log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
             return
         await self.configure(ready)
         await self.modules.wait_checked()

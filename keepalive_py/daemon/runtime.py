@@ -45,7 +45,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.notifier import Notifier
-from keepalive_py.system import log, succession, upgrade
+from keepalive_py.system import conditions, log, succession, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.orphans import reap_orphans
@@ -115,7 +115,7 @@ class DaemonRuntime:
             with gc_frozen_after():
                 await self.start()
         except (KeepaliveError, OSError) as error:
-            log.logger.error(f"IPVS: Can't initialize ipvs: {error}")
+            log.event(f"IPVS: Can't initialize ipvs: {error}", is_error=True)
             number = getattr(error, "errno", None)
             self.systemd.failed(number or 1)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
@@ -156,7 +156,9 @@ class DaemonRuntime:
         engine.attach(asyncio.get_running_loop())
         node = Node(self.state)
         launch = host.create_launcher(engine, self.credentials)
-        notifier = Notifier(launch, host.find_account, log.warning, time.time, host.open_fifo, host.send_mail)
+        notifier = Notifier(
+            launch, host.find_account, time.time, host.open_fifo, host.send_mail, self.credentials.objection
+        )
         vrrp_options = VrrpOptions(
             self.state,
             self.paths.vrrp_pid,
@@ -332,13 +334,14 @@ class DaemonRuntime:
         await self.engine.close()
         if self.assembly is not None:
             await self.assembly.close()
+        conditions.forget_all()
 
     async def run_boundary_script(self, title: str) -> None:
         settings = self.running.config.global_defs
         script, timeout = settings.shutdown_script, settings.shutdown_script_timeout
         if title == "startup":
             script, timeout = settings.startup_script, settings.startup_script_timeout
-        await run_boundary_script(self.engine, title, script, timeout)
+        await run_boundary_script(self.engine, title, script, timeout, self.basic.notifier.scripts.failures)
 
     def start_task(self, work: Coroutine[Any, Any, None], name: str) -> None:
         self.tasks.append(asyncio.get_running_loop().create_task(work, name=name))

@@ -15,6 +15,7 @@ from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import unreadable_files
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Owner", "StoredData", "owner_of"]
 
-RETRY_INTERVAL: Final = 2.0  # seconds
 MAX_NAMED: Final = 5  # files in a problem
 OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
 
@@ -66,8 +66,9 @@ class StoredData(Component):
             self._retries = asyncio.create_task(self._retry(), name=self.name)
 
     async def _retry(self) -> None:
+        pause = 0.0
         while self._state.unsaved:
-            await asyncio.sleep(RETRY_INTERVAL)
+            await asyncio.sleep(pause := next_pause(pause))
             await asyncio.to_thread(self._state.retry)
             await self._history.retry()
         log.info("The state directory is up to date again")

@@ -30,7 +30,9 @@ class UpgradeRequests:
                 log.internal_error("upgrade", error)
                 continue
             if why:
-                log.logger.error(f"Upgrade refused, the running daemon stays: {why}", kind="upgrade_refused")
+                log.event(
+                    f"Upgrade refused, the running daemon stays: {why}", kind="upgrade_refused", is_error=True
+                )
             else:
                 self.is_accepted = True
                 self._stopping.set()

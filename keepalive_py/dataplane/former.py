@@ -53,7 +53,7 @@ class FormerDataplane(Component):
         except (KeepaliveError, OSError) as error:
             what = "cannot remove the services of the former dataplane"
             self._problems = [Problem("former_dataplane", what, "", str(error), "reload to try again")]
-            log.warning(str(self._problems[0]))
+            log.condition("former_dataplane", str(self._problems[0]))
         else:
             self._is_due, self._owned, self._problems = False, [], []
 

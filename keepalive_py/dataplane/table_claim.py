@@ -10,7 +10,9 @@ from keepalive_py.config.model import Config
 from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.claims import Claim, claim_of
 from keepalive_py.dataplane.table_managers import OURS, TableManaged, TableMark, find_conflicts
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 
 class TableClaim(Component):
@@ -23,6 +25,7 @@ class TableClaim(Component):
         self._dataplane = dataplane
         self._claim = Claim()
         self._mark: TableMark | None = None
+        self._condition = Condition()
 
     async def start(self, config: Config) -> None:
         """Raises TableManaged if another daemon with a conflicting claim started at the same moment."""
@@ -52,10 +55,12 @@ class TableClaim(Component):
         if not self._claim:
             self.give_up()
         elif self._mark is None:
-            try:
-                self._mark = TableMark(lambda: self._claim, self._namespace)
-            except OSError as error:
-                log.warning(f"Cannot mark the IPVS table as managed by this daemon: {error.strerror}")
+            what = "Cannot mark the IPVS table as managed by this daemon"
+            remedy = "start no second daemon until the cause is mended"
+            self._condition.do(self._set_mark, Problem("table_not_claimed", what, remedy=remedy), what)
+
+    def _set_mark(self) -> None:
+        self._mark = TableMark(lambda: self._claim, self._namespace)
 
     async def is_shared(self) -> bool:
         """Return whether a program that may have the same services has started since."""
@@ -64,11 +69,12 @@ class TableClaim(Component):
         with log.guard("the search for other managers of the table"):
             others = await asyncio.to_thread(find_conflicts, self._claim, self._namespace)
             if others:
-                log.warning(f"The IPVS table stays: {' and '.join(map(str, others))} manages it")
+                log.event(f"The IPVS table stays: {' and '.join(map(str, others))} manages it")
             return bool(others)
         return True
 
     def give_up(self) -> None:
+        self._condition.forget()
         if self._mark is not None:
             self._mark.close()
             self._mark = None

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from keepalive_py.component import Component
@@ -23,7 +24,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_setting
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 30.0  # s
 LIMIT, BUCKETS = "net/netfilter/nf_conntrack_max", "net/netfilter/nf_conntrack_buckets"
@@ -100,33 +101,24 @@ class TableSizes(Component):
 
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
-        self._problems: list[Problem] = []
-        self._task: asyncio.Task[None] | None = None
+        self._condition = Condition()
 
     async def configure(self, config: Config) -> None:
-        await self.close(keep_table=True)
+        what = "cannot read the sizes of the connection tables"
+        check, failure = partial(self._check, config), Problem("diagnosis_failed", what)
         if self._dataplane not in (IPVS, NFTABLES) or not config.virtual_servers:
-            self._problems = []
-            return
-        if config.global_defs.expected_sessions:
-            await self._check(config)
-        self._task = asyncio.get_running_loop().create_task(self._watch(config), name=self.name)
+            await self._condition.end()
+        elif config.global_defs.expected_sessions:
+            await self._condition.keep(check, failure, every=CHECK_INTERVAL)
+        else:
+            await self._condition.pause()
+            # The reload may have mended the problems.
+            self._condition.start(check, failure, every=CHECK_INTERVAL, is_due=bool(self._condition.problems))
 
     async def close(self, *, keep_table: bool) -> None:
-        task, self._task = self._task, None
-        await cancel_and_wait([task] if task else [])
+        await self._condition.end()
 
-    def problems(self) -> list[Problem]:
-        return self._problems
-
-    async def _watch(self, config: Config) -> None:
-        if self._problems:  # the reload may have mended them
-            await self._check(config)
-        while True:
-            await asyncio.sleep(CHECK_INTERVAL)
-            await self._check(config)
-
-    async def _check(self, config: Config) -> None:
+    async def _check(self, config: Config) -> list[Problem]:
         expected = config.global_defs.expected_sessions
         in_ipvs = self._dataplane == IPVS
         is_tracked = not in_ipvs or any(vs.local_address_group for vs in config.virtual_servers)
@@ -142,14 +134,4 @@ class TableSizes(Component):
                 )
             )
 
-        with log.guard(self.name):
-            try:
-                problems = await asyncio.to_thread(run_in, config.global_defs.net_namespace_ipvs, check)
-            except (KeepaliveError, OSError) as error:
-                log.warn_ratelimited(f"Cannot read the sizes of the connection tables: {error}")
-                return
-            known = {problem.kind for problem in self._problems}
-            for problem in problems:
-                if problem.kind not in known:
-                    log.warning(f"{problem}: {problem.remedy}")
-            self._problems = problems
+        return await asyncio.to_thread(run_in, config.global_defs.net_namespace_ipvs, check)

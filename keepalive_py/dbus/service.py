@@ -13,12 +13,12 @@ from dbus_fast.aio import MessageBus
 
 from keepalive_py.dbus.objects import Instance, Vrrp
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 
 ROOT: Final = "/org/keepalived/Vrrp1"
 TIMEOUT: Final = 10.0  # s
-RETRY_INTERVAL: Final = 1.0  # s
 CLOSE_TIMEOUT: Final = 1.0  # s for the last signals
 
 
@@ -27,18 +27,20 @@ def instance_path(interface: str, router_id: int, ip_version: int) -> str:
 
 
 class BusService:
-    """Serves from its creation until `close`. `error` says why it is not on the bus."""
+    """Serves from its creation until `close`."""
 
     def __init__(
         self, name: str, actions: Mapping[str, Callable[[], None]], send_gratuitous: Callable[[str], None]
     ) -> None:
-        self.name, self.error = name, ""
+        self.name = name
         self.vrrp = Vrrp(actions)
         self._send_gratuitous = send_gratuitous
         self._by_path: dict[str, Instance] = {}
         self._by_name: dict[str, Instance] = {}
         self._bus: MessageBus | None = None  # that has the objects
-        self._task = asyncio.create_task(self._run(), name="dbus")
+        self._condition = Condition()
+        remedy = "start the bus with a policy that allows the name, or set another `dbus_service_name`"
+        self._condition.start(self._serve, Problem("dbus_unavailable", "not on the bus", name, "", remedy))
 
     def use_instances(self, instances: Iterable[tuple[str, str, int, int]]) -> None:
         """Each is a name and the arguments of `instance_path`. Of those with one path, the first gets it."""
@@ -66,19 +68,16 @@ class BusService:
             with contextlib.suppress(Exception):  # the answer shows that the bus has all signals
                 self.vrrp.stopped()
                 await asyncio.wait_for(self._bus.release_name(self.name), CLOSE_TIMEOUT)
-        await cancel_and_wait([self._task])
+        await self._condition.end()
 
-    async def _run(self) -> None:
-        while True:
-            try:
-                await self._connect_and_serve()
-                text = "the connection was closed"
-            except Exception as error:  # those of dbus-fast have no common class
-                text = str(error) or ("no answer" if isinstance(error, TimeoutError) else "the bus has gone")
-            if not self.error:
-                log.warning(f"D-Bus: cannot serve {self.name}: {text}")
-            self.error = text
-            await asyncio.sleep(RETRY_INTERVAL)
+    async def _serve(self) -> None:
+        """Serve one connection. Raises KeepaliveError."""
+        try:
+            await self._connect_and_serve()
+            text = "the connection was closed"
+        except Exception as error:  # those of dbus-fast have no common class
+            text = str(error) or ("no answer" if isinstance(error, TimeoutError) else "the bus has gone")
+        raise KeepaliveError(text)
 
     async def _connect_and_serve(self) -> None:
         bus = MessageBus(bus_type=BusType.SYSTEM)
@@ -91,7 +90,7 @@ class BusService:
                 reply = await bus.request_name(self.name, NameFlag.DO_NOT_QUEUE)
             if reply is not RequestNameReply.PRIMARY_OWNER:
                 raise KeepaliveError("another program has the name")
-            self.error = ""
+            self._condition.clear()
             log.info(f"D-Bus: serving {self.name}")
             self.vrrp.started()
             for instance in self._by_path.values():

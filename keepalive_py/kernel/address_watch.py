@@ -6,13 +6,15 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
-from keepalive_py.system import log
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
 
 SETTLE_TIME: Final = 0.1  # s in which further changes are collected before the addresses are read
-RETRY_INTERVAL: Final = 1.0  # s
+FAILURE: Final = Problem(
+    "addresses_unknown", "cannot read the addresses of this host", "ha_suspend", remedy="mend the cause"
+)
 
 OnChange = Callable[[frozenset[Address]], None]
 
@@ -25,8 +27,7 @@ class AddressWatch:
         self.known: frozenset[Address] = frozenset()
         self._kernel = kernel
         self._listener: Listener | None = None
-        self._changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._condition = Condition()
 
     async def start(self) -> None:
         """Read the addresses and follow their changes. Raises KeepaliveError, OSError."""
@@ -34,36 +35,25 @@ class AddressWatch:
         self._listener = self._kernel.listener()
         loop.add_reader(self._listener, self._on_notification, self._listener)
         self.known = await self._read()
-        self._task = loop.create_task(self._follow(), name="addresses for ha_suspend")
+        self._condition.start(self._follow, FAILURE)  # they may have changed during the reading
 
     async def _read(self) -> frozenset[Address]:
         return frozenset(entry.address for entry in await self._kernel.run(self._kernel.addresses))
 
     def _on_notification(self, listener: Listener) -> None:
         listener.drain()
-        self._changed.set()
+        self._condition.wake()
 
     async def _follow(self) -> None:
         """Read all addresses after each change. A lost notification does no harm, since the next one is
         enough."""
-        while True:
-            await self._changed.wait()
-            await asyncio.sleep(SETTLE_TIME)
-            self._changed.clear()
-            try:
-                present = await self._read()
-            except (KeepaliveError, OSError):
-                self._changed.set()
-                await asyncio.sleep(RETRY_INTERVAL)
-                continue
-            if present != self.known:
-                self.known = present
-                with log.guard("ha_suspend"):
-                    self.on_change(present)
+        await asyncio.sleep(SETTLE_TIME)
+        if (present := await self._read()) != self.known:
+            self.known = present
+            self.on_change(present)
 
     def close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
+        self._condition.cancel()
         if self._listener is not None:
             asyncio.get_running_loop().remove_reader(self._listener)
             self._listener.close()

@@ -142,7 +142,7 @@ class Cluster:
         services: Sequence[tuple[str, str, int, str]] = SERVICES,
     ) -> None:
         self.services = services
-        raise_descriptor_limit(log.warning)  # both ends of all connections are in this process
+        raise_descriptor_limit(log.event)  # both ends of all connections are in this process
         self.directory, self.kind, self.bfd = directory, kind, bfd
         self.routing_daemons: dict[str, RoutingDaemonProcess] = {}
         self.route_watches: dict[int, RouteWatch] = {}

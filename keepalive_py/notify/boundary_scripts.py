@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
-from keepalive_py.checkers.operations import ProbeFailed
+from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.notify.script_failures import ScriptFailures
 from keepalive_py.probing import Engine
 from keepalive_py.probing.children import Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import log
 
 
-async def run_boundary_script(engine: Engine, title: str, script: Script | None, timeout: float) -> None:
-    """Run a script and log its result, which has no other effect. `title` is startup or shutdown."""
+async def run_boundary_script(
+    engine: Engine, title: str, script: Script | None, timeout: float, failures: ScriptFailures
+) -> None:
+    """Run a script and report its result, which has no other effect. `title` is startup or shutdown."""
     if script is None:
         return
     log.info(f"Running {title} script {script.command}")
@@ -21,9 +24,13 @@ async def run_boundary_script(engine: Engine, title: str, script: Script | None,
     try:
         engine.launcher.launch(script, timeout, result.set_result)
     except (ProbeFailed, LocalProbeError) as error:
-        log.warning(f"Call of {title} script {script.command} failed: {error}")
+        log.event(f"Call of {title} script {script.command} failed: {error}")
+        failures.note(script, str(error))
         return
-    log.info(describe(title, await result))
+    outcome = await result
+    log.info(text := describe(title, outcome))
+    if not isinstance(outcome, Exit) or outcome.timed_out or outcome.status != 0:
+        failures.note(script, text)
 
 
 def describe(title: str, result: Outcome) -> str:

@@ -1,36 +1,31 @@
 """Notify FIFOs: one line per change, for a reader that may come and go.
 
 The FIFO is opened for reading and writing, so it always has a reader, and non-blocking, so a slow reader
-loses lines and does not delay the daemon. Lost lines are counted.
+loses lines and does not delay the daemon.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
+import select
 
 from keepalive_py.notify.security import Account
 from keepalive_py.system.atomic_write import ForeignFile, make_fifo, open_fifo
 
 MODE = 0o644  # less the umask
 
-Warn = Callable[[str], None]
-
 
 class FifoError(Exception):
-    """The path is not a FIFO that we may use, or it cannot be opened."""
+    """The path is not a FIFO that we may use, or it cannot be opened or written."""
 
 
 class Fifo:
     """An open notify FIFO."""
 
-    def __init__(self, path: str, owner: Account | None, warn: Warn) -> None:
+    def __init__(self, path: str, owner: Account | None) -> None:
         """Create the FIFO if it is missing, and open it. Raises FifoError."""
         self.path = path
-        self.warn = warn
-        self.lost = 0
-        self.is_full = False
         self.created = False
         self.descriptor = -1
         self.created = create(path)
@@ -44,19 +39,18 @@ class Fifo:
 
     def write(self, line: str) -> None:
         """Write a line with its line feed. It is shorter than PIPE_BUF, so it is written as a whole or not at
-        all."""
+        all. Raises FifoError."""
         try:
             os.write(self.descriptor, line.encode("utf-8", "surrogateescape"))
         except BlockingIOError:
-            self.lost += 1
-            if not self.is_full:
-                self.is_full = True
-                self.warn(f"notify fifo {self.path} is full: lines are lost until it is read")
+            raise FifoError(f"notify fifo {self.path} is full: lines are lost until it is read") from None
         except OSError as error:
-            self.lost += 1
-            self.warn(f"notify fifo {self.path}: {error.strerror}")
-        else:
-            self.is_full = False
+            raise FifoError(f"notify fifo {self.path}: {error.strerror}") from None
+
+    def has_unread(self) -> bool:
+        readable = select.poll()
+        readable.register(self.descriptor, select.POLLIN)
+        return bool(readable.poll(0))
 
     def close(self) -> None:
         """Close the FIFO, and remove it if we created it."""

@@ -9,7 +9,7 @@ from functools import partial
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.scripts import LaunchFailed
-from keepalive_py.notify.security import ScriptPolicy, follow_link
+from keepalive_py.notify.security import ScriptPolicy, follow_link, vet
 from keepalive_py.probing import Credentials, Engine
 from keepalive_py.probing.children import Launcher, Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
@@ -27,6 +27,11 @@ class ScriptCredentials:
     def replace(self, policy: ScriptPolicy) -> None:
         self.policy = policy
         self.known: dict[tuple[str | None, str | None], Credentials | None] = {}
+
+    def objection(self, script: Script) -> str:
+        """Return why the daemon must not start a script again by itself, or ""."""
+        decision = vet(script, self.policy.enforced())
+        return "" if decision.script is not None else decision.reason
 
     def __call__(self, script: Script) -> Credentials | None:
         """Return the credentials for a script. Raises LookupError if the account does not exist."""
@@ -95,5 +100,5 @@ def log_failure(script: Script, outcome: Outcome) -> str:
         how = f"exit status {outcome.status}"
     else:
         return ""
-    log.warn_ratelimited(f"Script `{' '.join(script.argv)}` failed: {how}")
+    log.frequent_event(f"Script `{' '.join(script.argv)}` failed: {how}")
     return how

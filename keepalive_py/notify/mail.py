@@ -1,8 +1,8 @@
 """Mail alerts: one SMTP dialogue per mail, from a bounded queue.
 
-A task sends one mail at a time, with the headers of keepalived. It repeats a failed mail a few times over
-some minutes, and then drops it. Mails that exceed the queue are dropped. The rest of the daemon never waits
-for mail.
+A task sends one mail at a time, with the headers of keepalived. It repeats a failed mail for some minutes,
+then drops it for the next. The newest is repeated until the server answers, which ends the problem. Mails
+that exceed the queue are dropped. The rest of the daemon never waits for mail.
 
 Standards: RFC 5321 (HELO, no extensions, no TLS, as in keepalived), RFC 5322.
 """
@@ -17,13 +17,14 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 MAX_QUEUED_MAILS = 1000
-RETRY_DELAYS = (5.0, 30.0, 120.0)  # seconds before each retry
+RETRY_TIME = 155.0  # seconds for which a mail may hold up the next
 MAX_REPLY_LINES = 100
 MAX_LINE_LENGTH = 4096  # bytes; RFC 5321 section 4.5.3.1.5 asks for 512
-
-Warn = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,23 +48,26 @@ SendMail = Callable[[MailSettings, MailMessage, Sequence[str] | None], Awaitable
 
 
 class Mailer:
-    """Sends mails in order. A reload may replace `settings`."""
+    """Sends mails in order."""
 
     def __init__(
         self,
         settings: MailSettings,
-        warn: Warn,
-        retry_delays: tuple[float, ...] = RETRY_DELAYS,
+        retry_time: float = RETRY_TIME,
         transmit: SendMail | None = None,
     ) -> None:
         self.settings = settings
-        self.warn = warn
-        self.retry_delays = retry_delays
+        self.retry_time = retry_time
         self.transmit = transmit or send_mail
         self.waiting: collections.deque[MailMessage] = collections.deque()
         self.dropped = 0
-        self.failure_logged = False  # until a mail was sent
+        self.condition = Condition()
         self.task: asyncio.Task[None] | None = None
+
+    def configure(self, settings: MailSettings) -> None:
+        if settings != self.settings:
+            self.settings = settings
+            self.condition.forget()
 
     @property
     def configured(self) -> bool:
@@ -75,7 +79,7 @@ class Mailer:
         if len(self.waiting) >= MAX_QUEUED_MAILS:
             self.dropped += 1
             if self.dropped == 1:
-                self.warn(f"{MAX_QUEUED_MAILS} mails are waiting for the smtp server: dropping further ones")
+                log.event(f"{MAX_QUEUED_MAILS} mails are waiting for the smtp server: dropping further ones")
             return
         self.waiting.append(message)
         if self.task is None or self.task.done():
@@ -89,25 +93,40 @@ class Mailer:
 
     async def _deliver(self, message: MailMessage) -> None:
         recipients: Sequence[str] | None = None  # all, as they are configured at each attempt
-        for failures, delay in enumerate((*self.retry_delays, None), 1):
+        loop = asyncio.get_running_loop()
+        deadline, has_lost = loop.time() + self.retry_time, False
+        while self.configured:
             try:
                 refused = await self.transmit(self.settings, message, recipients)
                 for recipient, refusal in refused.items():
                     if refusal.permanent:
-                        self.warn(f"mail '{message.subject}' dropped for {recipient}: {refusal}")
+                        has_lost = True
+                        log.event(f"mail '{message.subject}' dropped for {recipient}: {refusal}")
+                        self._report(f"{recipient}: {refusal}")
                 if recipients := [name for name, refusal in refused.items() if not refusal.permanent]:
                     raise refused[recipients[0]]
             except SmtpFailed as failure:
-                if delay is None or failure.permanent or not self.configured:
-                    self.warn(f"mail '{message.subject}' dropped: {failure}")
+                self._report(
+                    str(failure), "" if failure.permanent else f"Cannot send mail, retrying: {failure}"
+                )
+                if failure.permanent or (loop.time() >= deadline and len(self.waiting) > 1):
+                    log.event(f"mail '{message.subject}' dropped: {failure}")
                     return
-                if failures > 1 and not self.failure_logged:
-                    self.failure_logged = True
-                    self.warn(f"Cannot send mail, retrying: {failure}")
-                await asyncio.sleep(delay)
+                await self.condition.back_off()
             else:
-                self.failure_logged = False
+                if not has_lost:
+                    self.condition.clear()
                 return
+
+    def _report(self, evidence: str, text: str = "") -> None:
+        if (server := server_address(self.settings)) is not None:
+            where, remedy = (
+                f"smtp_server {server[0]} {server[1]}",
+                "mend the server, or correct the addresses",
+            )
+            self.condition.report(
+                Problem("mail_not_sent", "mails do not arrive", where, evidence, remedy), text
+            )
 
     async def close(self, timeout: float) -> None:
         """Wait `timeout` seconds for the queue, then drop it."""
@@ -116,7 +135,7 @@ class Mailer:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.task, timeout)
         if self.waiting:
-            self.warn(f"{len(self.waiting)} mail(s) dropped: the daemon stops")
+            log.event(f"{len(self.waiting)} mail(s) dropped: the daemon stops")
         self.waiting.clear()
 
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.component import Component
+from keepalive_py.config.build import scripts_of
 from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo
-from keepalive_py.dataclasses import replace
+from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.messages import event_messages
 from keepalive_py.notify.fifo import Fifo, FifoError
+from keepalive_py.notify.kept_fifo import KeptFifo
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
-from keepalive_py.notify.scripts import Launch, LaunchFailed, NotifyScripts, Running
+from keepalive_py.notify.scripts import Launch, NotifyScripts
 from keepalive_py.notify.security import Account
 from keepalive_py.system import log
 
@@ -30,7 +32,7 @@ def _script_account(defs: GlobalDefs) -> object:
 
 class Notifier(Component):
     """The component. `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError),
-    `wall_time` is the time in mails."""
+    `wall_time` is the time in mails. `objection` returns why a script may no longer run, or ""."""
 
     name = "notifications"
 
@@ -38,21 +40,20 @@ class Notifier(Component):
         self,
         launch: Launch,
         account: Callable[[str, str | None], Account],
-        warn: Callable[[str], None],
         wall_time: Callable[[], float],
-        open_fifo: Callable[[str, Account | None, Callable[[str], None]], Fifo] = Fifo,
+        open_fifo: Callable[[str, Account | None], Fifo] = Fifo,
         transmit: SendMail = send_mail,
+        objection: Callable[[Script], str] = lambda script: "",
     ) -> None:
         self.launch = launch
         self.account = account
         self.open_fifo = open_fifo
-        self.warn = warn
+        self.objection = objection
         self.wall_time = wall_time
         self.settings = GlobalDefs()
-        self.scripts = NotifyScripts(launch, warn)
-        self.mailer = Mailer(self.settings.mail, warn, transmit=transmit)
-        self.fifos: dict[NotifyFifo, Fifo] = {}
-        self.readers: dict[NotifyFifo, Running] = {}
+        self.scripts = NotifyScripts(launch)
+        self.mailer = Mailer(self.settings.mail, transmit=transmit)
+        self.fifos: dict[NotifyFifo, KeptFifo] = {}
 
     async def prepare(self, config: Config) -> None:
         """Use the settings of `config`, for the events of the reload as well.
@@ -61,14 +62,18 @@ class Notifier(Component):
         then no new reader could open it."""
         has_other_user = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
-        self.mailer.settings = self.settings.mail
+        self.mailer.configure(self.settings.mail)
+        self.scripts.failures.retain(scripts_of(config, None))
         configured = self._configured_fifos()
-        for settings, fifo in list(self.fifos.items()):
-            if settings not in configured or not fifo.is_present() or (has_other_user and settings.script):
-                self._close_fifo(settings)
+        for settings in list(self.fifos):
+            if settings not in configured or (has_other_user and settings.script):
+                self.fifos.pop(settings).close()
         for settings in configured:
-            if settings not in self.fifos:
-                self._open_fifo(settings)
+            if settings in self.fifos:
+                self.fifos[settings].repair(is_vetted=True)
+            else:
+                open_fifo = partial(self._open_fifo, settings)
+                self.fifos[settings] = KeptFifo(settings, open_fifo, self.launch, self.objection)
 
     def on_events(self, events: Sequence[Event]) -> None:
         for event in events:
@@ -91,7 +96,7 @@ class Notifier(Component):
         """Wait STOP_TIMEOUT for scripts and mails, then end those that remain."""
         await asyncio.gather(self.scripts.finish(STOP_TIMEOUT), self.mailer.close(STOP_TIMEOUT))
         for settings in list(self.fifos):
-            self._close_fifo(settings)
+            self.fifos.pop(settings).close()
 
     def _write_to_fifos(self, event: Event) -> None:
         if self.fifos and (line := event_messages.fifo_line(event)) is not None:
@@ -117,40 +122,16 @@ class Notifier(Component):
     def _configured_fifos(self) -> list[NotifyFifo]:
         common, lvs = self.settings.notify_fifo, self.settings.lvs_notify_fifo
         if common is not None and lvs is not None and common.path == lvs.path:
-            self.warn(
+            log.event(
                 f"notify FIFO {lvs.path} has been specified for global and LVS FIFO - ignoring LVS FIFO"
             )
             lvs = None
         return [fifo for fifo in (common, lvs, self.settings.vrrp_notify_fifo) if fifo is not None]
 
-    def _open_fifo(self, settings: NotifyFifo) -> None:
+    def _open_fifo(self, settings: NotifyFifo) -> Fifo:
+        """Raises FifoError."""
         try:
             owner = None if settings.user is None else self.account(settings.user, settings.group)
-            self.fifos[settings] = self.open_fifo(settings.path, owner, self.warn)
         except LookupError:
-            self.warn(f"Invalid user/group for fifo {settings.path} - ignoring")
-        except FifoError as error:
-            self.warn(str(error))
-        else:
-            self._start_reader(settings)
-
-    def _start_reader(self, settings: NotifyFifo) -> None:
-        """Start the script that reads the FIFO, with the path of the FIFO as last argument."""
-
-        def on_exit() -> None:
-            if self.readers.pop(settings, None) is not None:
-                self.warn(f"notify fifo script of {settings.path} terminated")
-
-        if settings.script is None:
-            return
-        script = replace(settings.script, argv=(*settings.script.argv, settings.path))
-        try:
-            self.readers[settings] = self.launch(script, on_exit)
-        except LaunchFailed as failure:
-            self.warn(f"Call of script {script.command} failed: {failure}")
-
-    def _close_fifo(self, settings: NotifyFifo) -> None:
-        reader = self.readers.pop(settings, None)
-        if reader is not None:
-            reader.kill(signal.SIGTERM)
-        self.fifos.pop(settings).close()
+            raise FifoError(f"Invalid user/group for fifo {settings.path} - ignoring") from None
+        return self.open_fifo(settings.path, owner)

@@ -6,7 +6,7 @@ server. A script that 10,000 servers share is checked once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from keepalive_py import dataclasses
@@ -17,6 +17,7 @@ from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo, RealServer
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.notify.security import NO_SCRIPT, ScriptDecision, ScriptPolicy, ScriptStatus, vet
+from keepalive_py.problem import Problem
 
 VIOLATION: Final = "SECURITY VIOLATION - check scripts are being executed but script_security not enabled."
 WHY_REMOVED: Final = {
@@ -36,7 +37,8 @@ K = TypeVar("K", bound=StateKeywords)
 class ScriptChecker:
     """The check of one configuration. `remarks` are log lines without repetitions, `disabled` those about
     removed checks. `wrong`: the host lacks an account (except of a notify script) or a track script, which is
-    an error for keepalived. `unproven` counts the servers that have to wait for a removed check."""
+    an error for keepalived. `unproven` counts the servers that have to wait for a removed check. `retried`
+    are the scripts that could not run before."""
 
     policy: ScriptPolicy
     remarks: dict[str, None] = field(default_factory=dict)
@@ -44,6 +46,21 @@ class ScriptChecker:
     known: dict[Script, ScriptDecision] = field(default_factory=dict)
     wrong: bool = False
     unproven: int = 0
+    retried: frozenset[Script] = frozenset()
+    of_checks: set[str] = field(default_factory=set)  # the programs of removed checks
+
+    def refused(self) -> frozenset[Script]:
+        return frozenset(script for script, decision in self.known.items() if decision.script is None)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield one for each program that does not run."""
+        reasons = {script.argv[0]: each.reason for script, each in self.known.items() if each.script is None}
+        for program, reason in reasons.items():
+            kind, what = "script_disabled", "the script is left out"
+            if program in self.of_checks:
+                kind = "check_cannot_run"
+                what = "a check cannot run, so a failure of the server goes unnoticed"
+            yield Problem(kind, what, program, reason, "mend the script; it is used as soon as it is safe")
 
     def remark(self, text: str) -> None:
         self.remarks[text] = None
@@ -149,6 +166,7 @@ class ScriptChecker:
             why = WHY_REMOVED[vetted.status].format(words)
             self.remark(why)
             self.disabled[why] = None
+            self.of_checks.add(script.argv[0])
             self.wrong |= vetted.status is ScriptStatus.NO_USER
         return None if vetted.script is None else replace_fields(check, script=vetted.script)
 
@@ -173,7 +191,8 @@ class ScriptChecker:
     def evaluate(self, script: Script) -> ScriptDecision:
         vetted = self.known.get(script)
         if vetted is None:
-            vetted = self.known[script] = vet(script, self.policy)
+            policy = self.policy.enforced() if script in self.retried else self.policy
+            vetted = self.known[script] = vet(script, policy)
             for text in vetted.remarks:
                 self.remark(text)
         return vetted

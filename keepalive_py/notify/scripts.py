@@ -14,6 +14,10 @@ from collections.abc import Callable
 from typing import Protocol
 
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.notify.script_failures import ScriptFailures
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 MAX_RUNNING = 64
 MAX_QUEUED_SCRIPTS = 10_000
@@ -34,15 +38,15 @@ class Running(Protocol):
 
 # Start a script, and call the function once when it has ended. Raises LaunchFailed.
 Launch = Callable[[Script, Callable[[], None]], Running]
-Warn = Callable[[str], None]
 
 
 class NotifyScripts:
     """The queued and the running scripts."""
 
-    def __init__(self, launch: Launch, warn: Warn) -> None:
+    def __init__(self, launch: Launch) -> None:
         self.launch = launch
-        self.warn = warn
+        self.failures = ScriptFailures()
+        self._backlog = Condition()
         self.waiting: collections.deque[Script] = collections.deque()
         self.running: dict[int, Running] = {}
         self.started = 0
@@ -55,7 +59,10 @@ class NotifyScripts:
         if len(self.waiting) >= MAX_QUEUED_SCRIPTS:
             self.lost += 1
             if self.lost == 1:
-                self.warn(f"{MAX_QUEUED_SCRIPTS} notify scripts are waiting: dropping further ones")
+                self._report_backlog(
+                    "notify scripts are dropped",
+                    f"{MAX_QUEUED_SCRIPTS} notify scripts are waiting: dropping further ones",
+                )
             return
         self.waiting.append(script)
         self._start_queued()
@@ -67,6 +74,8 @@ class NotifyScripts:
             self._progress_timer = asyncio.get_running_loop().call_later(
                 STUCK_TIMEOUT, self._check_progress, self.started
             )
+        if not self.waiting:
+            self._backlog.clear()
         if self.running:
             self._idle.clear()
         else:
@@ -90,20 +99,32 @@ class NotifyScripts:
         """Log a warning if no script ended in STUCK_TIMEOUT: the queued ones would wait for ever."""
         self._progress_timer = None
         if self.waiting and self.started == started:
-            self.warn(
+            self._report_backlog(
+                "notify scripts hang",
                 f"{len(self.running)} notify scripts run and none ended in {STUCK_TIMEOUT:g} s: "
-                f"{len(self.waiting)} others wait"
+                f"{len(self.waiting)} others wait",
             )
         else:
             self._start_queued()
 
+    def _report_backlog(self, what: str, text: str) -> None:
+        remedy = "end the scripts that hang, or make them faster"
+        self._backlog.report(Problem("scripts_stuck", what, "", text, remedy), text)
+
     def _start(self, script: Script) -> None:
         self.started += 1
         number = self.started
+
+        def on_end() -> None:
+            if number in self.running:
+                self.failures.note(script, self.running[number].failure)
+            self._on_exit(number)
+
         try:
-            self.running[number] = self.launch(script, lambda: self._on_exit(number))
+            self.running[number] = self.launch(script, on_end)
         except LaunchFailed as failure:
-            self.warn(f"Call of script {script.command} failed: {failure}")
+            log.event(f"Call of script {script.command} failed: {failure}")
+            self.failures.note(script, str(failure))
 
     def _on_exit(self, number: int) -> None:
         self.running.pop(number, None)
@@ -115,7 +136,7 @@ class NotifyScripts:
             await asyncio.wait_for(self._idle.wait(), timeout)
         except TimeoutError:
             if self.waiting:
-                self.warn(f"{len(self.waiting)} notify script(s) dropped: the daemon stops")
+                log.event(f"{len(self.waiting)} notify script(s) dropped: the daemon stops")
             self.waiting.clear()
             await self._terminate()
 

@@ -70,6 +70,10 @@ class ScriptDecision:
     script: Script | None
     remarks: tuple[str, ...] = ()
 
+    @property
+    def reason(self) -> str:
+        return self.remarks[-1] if self.remarks else self.status.value
+
 
 @dataclass(frozen=True, slots=True)
 class ScriptPolicy:
@@ -105,6 +109,11 @@ class ScriptPolicy:
             remarks,
             unknown_user,
         )
+
+    def enforced(self) -> ScriptPolicy:
+        """Return the policy for a retry. No operator has asked for that, so it runs nothing as root that
+        another user may have put there, even without `enable_script_security`."""
+        return dataclasses.replace(self, enforce=True)
 
     def account_of(self, script: Script) -> Account | None:
         """Return the account of `script`, or None. Raises LookupError if the account does not exist."""

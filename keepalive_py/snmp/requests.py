@@ -64,7 +64,7 @@ class Requests:
         try:
             return await self._answer(header, Payload(header, data))
         except KeepaliveError as error:
-            log.warning(f"SNMP: a request fails: {error}")
+            log.event(f"SNMP: a request fails: {error}")
             if header.pdu == Pdu.COMMIT_SET:
                 return agentx.response(header, (), Error.COMMIT_FAILED, len(self._undos) + 1)
             failure = Error.UNDO_FAILED if header.pdu == Pdu.UNDO_SET else Error.GENERAL

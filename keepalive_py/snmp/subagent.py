@@ -10,18 +10,17 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from keepalive_py.errors import WireError
+from keepalive_py.errors import KeepaliveError, WireError
 from keepalive_py.problem import Problem
 from keepalive_py.snmp.requests import Requests, Subtree
 from keepalive_py.system import log
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 from keepalive_py.wire import agentx
 from keepalive_py.wire.agentx import Error, Header, Oid, Payload, Pdu, Type, Variable
 
 DEFAULT_SOCKET: Final = "/var/agentx/master"
 DEFAULT_PORT: Final = 705
 TIMEOUT: Final = 10  # s for an answer of either side
-RETRY_INTERVAL: Final = 1.0  # s
 REGISTER_INTERVAL: Final = 5.0  # s after a refusal
 CLOSE_TIMEOUT: Final = 1.0  # s for the last traps
 MAX_WAITING_TRAPS: Final = 1000  # while the session opens
@@ -56,13 +55,14 @@ class Subagent:
         self._registering: dict[int, Oid] = {}  # by packet
         self._refused: dict[Oid, int] = {}
         self._waiting: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)
-        self._error = ""
-        self._task = asyncio.create_task(self._run(), name="snmp")
+        self._ended = asyncio.Event()  # the session, by `close`
+        self._condition = Condition()
+        remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
+        self._condition.start(
+            self._serve, Problem("snmp_unavailable", "no SNMP master agent", socket, "", remedy)
+        )
 
     def problems(self) -> Iterator[Problem]:
-        if self._error:
-            remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
-            yield Problem("snmp_unavailable", "no SNMP master agent", self.socket, self._error, remedy)
         for root, error in self._refused.items():
             what = f"the SNMP master agent refuses {'.'.join(map(str, root))}"
             if error == Error.DUPLICATE_REGISTRATION:
@@ -78,7 +78,9 @@ class Subagent:
         elif self._writer.transport.get_write_buffer_size() < MAX_UNSENT:
             self._send(Pdu.NOTIFY, payload)
         else:
-            log.warn_ratelimited("SNMP: the master agent does not read: traps are dropped")
+            what = "the master agent does not read: traps are dropped"
+            problem = Problem("snmp_unavailable", what, f"SNMP at {self.socket}", remedy="restart snmpd")
+            self._condition.report(problem, f"SNMP: {what}", lasts=log.REPEAT_INTERVAL)
 
     async def close(self) -> None:
         """The master sends the last traps only while the session exists, so wait until it ends that."""
@@ -87,23 +89,23 @@ class Subagent:
             with contextlib.suppress(OSError):
                 writer.write_eof()
                 self._writer = None
-                await asyncio.wait([self._task], timeout=CLOSE_TIMEOUT)
-        await cancel_and_wait([self._task])
+                await asyncio.wait_for(self._ended.wait(), CLOSE_TIMEOUT)
+        await self._condition.end()
 
-    async def _run(self) -> None:
-        while True:
-            try:
-                await self._connect_and_serve()
-            except (OSError, EOFError, ValueError, WireError) as error:
-                if self._session and self._writer is None:  # see `close`
-                    return
-                text = "the connection was closed" if isinstance(error, EOFError) else str(error)
-                if not self._error:
-                    log.warning(f"SNMP: no master agent at {self.socket}: {text or 'no answer'}")
-                self._error = text or "no answer"
-            self._writer, self._session, self._registering, self._refused = None, 0, {}, {}
-            await asyncio.sleep(RETRY_INTERVAL)
+    async def _serve(self) -> None:
+        """Serve one session. Raises KeepaliveError."""
+        if self._condition.problems:
             self._waiting.clear()
+        try:
+            await self._connect_and_serve()
+        except (OSError, EOFError, ValueError, WireError) as error:
+            if self._session and self._writer is None:  # see `close`
+                self._ended.set()
+                return
+            text = "the connection was closed" if isinstance(error, EOFError) else str(error)
+            raise KeepaliveError(text or "no answer") from None
+        finally:
+            self._writer, self._session, self._registering, self._refused = None, 0, {}, {}
 
     async def _connect_and_serve(self) -> None:
         place = parse_socket(self.socket)
@@ -135,7 +137,8 @@ class Subagent:
         uptime, error = Payload(header, data).numbers("IH")
         if header.pdu != Pdu.RESPONSE or error:
             raise WireError(f"the session is refused with error {error}")
-        self._writer, self._session, self._error = writer, header.session, ""
+        self._writer, self._session = writer, header.session
+        self._condition.clear()
         self.master_started_at = time.monotonic() - uptime / 100
         log.info(f"SNMP: connected to the master agent at {self.socket}")
         for subtree in self.requests.subtrees:
@@ -162,7 +165,10 @@ class Subagent:
             self._refused.pop(root, None)
             return
         if root not in self._refused:
-            log.warning(f"SNMP: the master agent refuses {'.'.join(map(str, root))} with error {error}")
+            log.condition(
+                "snmp_refused",
+                f"SNMP: the master agent refuses {'.'.join(map(str, root))} with error {error}",
+            )
         self._refused[root] = error
         asyncio.get_running_loop().call_later(REGISTER_INTERVAL, self._register, root, self._writer)
 

@@ -19,12 +19,13 @@ from keepalive_py.problem import Problem, merged
 from keepalive_py.system import keeper, log
 from keepalive_py.system.tasks import cancel_and_wait
 
-__all__ = ["Condition", "evidence_of", "next_pause"]
+__all__ = ["Condition", "evidence_of", "forget_all", "next_pause", "unwritten"]
 
 MIN_PAUSE: Final = 0.5  # s
 MAX_PAUSE: Final = 8.0  # s
 
 Attempt = Callable[[], Awaitable[Iterable[Problem] | None]]
+Interval = float | Callable[[], float] | None
 
 
 def next_pause(pause: float) -> float:
@@ -40,6 +41,18 @@ def evidence_of(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}".removesuffix(": ")
 
 
+def unwritten(path: str, evidence: str = "") -> Problem:
+    remedy = "create its directory, make room, or correct the path"
+    return Problem("file_not_written", "cannot be written", path, evidence, remedy)
+
+
+def forget_all() -> None:
+    """End the problems and retries that remain when a daemon has stopped."""
+    for owner in keeper.current().owners():
+        if isinstance(owner, Condition):
+            owner.forget()
+
+
 class Condition:
     """The problems of one job. They are in the status until the owner removes them.
 
@@ -51,6 +64,7 @@ class Condition:
         self.problems: list[Problem] = []
         self._keeper = keeper.current()
         self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}
+        self._actions: dict[str, Callable[[], None]] = {}  # that `do` repeats, by place
         self._pause = 0.0
         self._retry: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
@@ -107,9 +121,14 @@ class Condition:
             self._retry = None
             attempt()
 
-        if self._retry is None:
+        if self._retry is None and self.problems:
             self._pause = next_pause(self._pause)
             self._retry = asyncio.get_running_loop().call_later(self._pause, run)
+
+    async def back_off(self) -> None:
+        """Wait before the next attempt, in a loop that a protocol needs anyway."""
+        self._pause = next_pause(self._pause)
+        await asyncio.sleep(self._pause)
 
     def forget(self) -> None:
         """Drop the problems and the `retry`, because the job is no longer configured."""
@@ -121,16 +140,35 @@ class Condition:
         if not self.problems:
             for timer in filter(None, (self._retry, *self._expiries.values())):
                 timer.cancel()
-            self._pause, self._retry, self._expiries = 0.0, None, {}
+            self._pause, self._retry, self._expiries, self._actions = 0.0, None, {}, {}
 
     # ------------------------------------------------------------ the condition looks
+
+    def do(self, action: Callable[[], object], failure: Problem, text: str = "") -> None:
+        """Call `action`, which is quick, now and until it raises no more. A later action for the same place
+        replaces it. `text` begins the log line."""
+        try:
+            action()
+        except (KeepaliveError, OSError) as error:
+            reason = getattr(error, "strerror", None) or str(error)
+            self.report(replace(failure, evidence=reason), text and f"{text}: {reason}")
+            self._actions[failure.where] = lambda: self.do(action, failure, text)
+            self.retry(self._do_again)
+        else:
+            self.clear(failure.where)
+
+    def _do_again(self) -> None:
+        actions, self._actions = self._actions, {}
+        for problem in self.problems:
+            if problem.where in actions:
+                actions[problem.where]()
 
     async def keep(
         self,
         attempt: Attempt,
         failure: Problem,
         *,
-        every: float | Callable[[], float] | None = None,
+        every: Interval = None,
         waits: bool = True,
     ) -> None:
         """Run `attempt` now, and again until `pause`, `end` or the next `keep`.
@@ -142,24 +180,34 @@ class Condition:
         """
         await self.pause()
         woken = self._woken = asyncio.Event()
-
-        async def repeat() -> None:
-            if not waits:
-                await self._attempt(attempt, failure)
-            while True:
-                delay = every() if callable(every) else every
-                if self._failure is not None or (self.problems and delay is None):
-                    delay = self._pause = next_pause(self._pause)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(delay):
-                        await woken.wait()
-                woken.clear()
-                await self._attempt(attempt, failure)
-
         if waits:
             await self._attempt(attempt, failure)
+        else:
+            woken.set()
         if self._woken is woken:  # otherwise it was paused meanwhile
-            self._task = asyncio.get_running_loop().create_task(repeat(), name=failure.kind)
+            self._task = asyncio.create_task(self._repeat(attempt, failure, every, woken), name=failure.kind)
+
+    def start(
+        self, attempt: Attempt, failure: Problem, *, every: Interval = None, is_due: bool = True
+    ) -> None:
+        """Like `keep` in the background, while no attempts run. Unless it `is_due`, a pause comes first."""
+        woken = self._woken = asyncio.Event()
+        if is_due:
+            woken.set()
+        self._task = asyncio.create_task(self._repeat(attempt, failure, every, woken), name=failure.kind)
+
+    async def _repeat(
+        self, attempt: Attempt, failure: Problem, every: Interval, woken: asyncio.Event
+    ) -> None:
+        while True:
+            delay = every() if callable(every) else every
+            if self.problems and (self._failure is not None or delay is None):
+                delay = self._pause = next_pause(self._pause)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(delay):
+                    await woken.wait()
+            woken.clear()
+            await self._attempt(attempt, failure)
 
     async def _attempt(self, attempt: Attempt, failure: Problem) -> None:
         try:
@@ -184,6 +232,13 @@ class Condition:
         task, self._task, self._woken, self._pause = self._task, None, None, 0.0
         if task is not None:
             await cancel_and_wait([task])
+
+    def cancel(self) -> None:
+        """Like `end`, for an owner that cannot wait."""
+        task, self._task, self._woken = self._task, None, None
+        if task is not None:
+            task.cancel()
+        self.forget()
 
     async def end(self) -> None:
         """Cancel the attempts and forget the problems."""

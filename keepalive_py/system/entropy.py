@@ -17,7 +17,8 @@ import select
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from keepalive_py.system import log
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 RETRY_INTERVAL: Final = 1.0  # seconds
@@ -35,10 +36,14 @@ def is_available() -> bool:
 
 
 async def wait_available() -> None:
-    """Wait until OpenSSL can be used. Log a warning meanwhile."""
-    while not is_available():
-        log.warn_ratelimited(f"Control API, webhooks and DPVS are waiting: {MISSING}")
-        await asyncio.sleep(RETRY_INTERVAL)
+    """Wait until OpenSSL can be used. That is a problem meanwhile."""
+    what, condition = "Control API, webhooks and DPVS are waiting", Condition()
+    try:
+        while not is_available():
+            condition.report(Problem("no_random_numbers", what, evidence=MISSING), f"{what}: {MISSING}")
+            await asyncio.sleep(RETRY_INTERVAL)
+    finally:
+        condition.forget()
 
 
 class Deferred:

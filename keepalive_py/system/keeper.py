@@ -41,6 +41,9 @@ class Keeper:
         """Remember an exception in work that has no owner to tell when it succeeds again."""
         self._errors[where] = evidence, time.monotonic() + ERROR_TIME
 
+    def owners(self) -> list[object]:
+        return list(self._held)
+
     def held(self) -> list[Problem]:
         return [problem for problems in list(self._held.values()) for problem in problems]
 

@@ -99,6 +99,11 @@ def condition(problem: str, text: str, /, **fields: object) -> None:
     event(text, problem=problem, **fields)
 
 
+def frequent_condition(problem: str, text: str, /, **fields: object) -> None:
+    """Like `condition`, at most once per REPEAT_INTERVAL."""
+    frequent_event(text, problem=problem, **fields)
+
+
 def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
     """Log each problem of a configuration in one line, as keepalived does. Keywords that keepalived does not
     have share one line; `-t` lists them all."""
@@ -172,7 +177,7 @@ def on_loop_exception(_loop: asyncio.AbstractEventLoop, context: dict[str, objec
     """Log an error that asyncio found in a callback or in a task that no other task waits for."""
     error = context.get("exception")
     if isinstance(error, OSError) and error.errno in NO_RESOURCES:  # a listener accepts again after a second
-        warn_ratelimited(f"{context.get('message')}: {error.strerror}")
+        frequent_event(f"{context.get('message')}: {error.strerror}")
         return
     if isinstance(error, Exception):
         internal_error("the event loop", error)

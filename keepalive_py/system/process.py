@@ -14,8 +14,10 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
+from keepalive_py.problem import Problem
 from keepalive_py.system import identity
 from keepalive_py.system.atomic_write import open_null, write_setting
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.options import Options
 
 if TYPE_CHECKING:
@@ -77,6 +79,7 @@ class OwnProcess:
         self._options = options
         self._warn = warn
         self._applied: dict[str, object] = {}
+        self._condition = Condition()
 
     def apply(self, settings: GlobalDefs) -> None:
         """Change what differs from the last call."""
@@ -87,24 +90,39 @@ class OwnProcess:
         set_name(settings, self._warn)
         nice, realtime = settings.checker_priority, settings.checker_rt_priority
         if self._is_new("nice", nice):
-            with warn_on_error(self._warn, f"set the process priority to {nice}"):
+            with self._setting("checker_priority", f"set the process priority to {nice}"):
                 set_nice(self._inherited_nice if nice is None else nice)
         if self._is_new("realtime", realtime):
-            with warn_on_error(self._warn, f"set the realtime priority to {realtime}"):
+            with self._setting("checker_rt_priority", f"set the realtime priority to {realtime}"):
                 if realtime is None:
                     os.sched_setscheduler(0, *self._inherited_policy)
                 else:
                     go_realtime(realtime)
         if self._is_new("cpus", settings.checker_cpu_affinity or None):
-            with warn_on_error(self._warn, "set the CPU affinity"):
+            with self._setting("checker_cpu_affinity", "set the CPU affinity"):
                 set_affinity(settings.checker_cpu_affinity or self.inherited_cpus)
         if self._is_new("locked", settings.checker_no_swap or None):
-            with warn_on_error(self._warn, "lock the memory"):
+            with self._setting("checker_no_swap", "lock the memory"):
                 lock_memory(settings.checker_no_swap)
 
     def _is_new(self, name: str, value: object) -> bool:
         before, self._applied[name] = self._applied.get(name), value
         return value != before
+
+    @contextlib.contextmanager
+    def _setting(self, keyword: str, action: str) -> Iterator[None]:
+        """Report a refusal. It is not retried, because the privileges of a process stay as they are."""
+        try:
+            yield
+        except (OSError, ValueError) as error:
+            self._condition.report(refused_setting(keyword, error), f"Unable to {action}: {error}")
+        else:
+            self._condition.clear(keyword)
+
+
+def refused_setting(keyword: str, error: Exception) -> Problem:
+    remedy = "correct or remove the line, or restart the daemon with the capability for it"
+    return Problem("process_setting_refused", "the kernel refuses it", keyword, str(error), remedy)
 
 
 def threads() -> list[int]:

@@ -16,6 +16,7 @@ import errno
 import os
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 from keepalive_py.sources.files import content_of
@@ -44,7 +45,7 @@ class StateDirectory:
     With `read_only`, `load` changes nothing for a damaged file."""
 
     def __init__(
-        self, path: str, warn: Callable[[str], None] = log.warning, *, read_only: bool = False
+        self, path: str, warn: Callable[[str], None] | None = None, *, read_only: bool = False
     ) -> None:
         self.read_only = read_only
         self.path = os.path.abspath(path) if path else ""
@@ -68,7 +69,13 @@ class StateDirectory:
             return None
         try:
             self._refuse_foreign()
-            return stored_files.load(self.path, file, parse, warn=self.warn, read_only=self.read_only)
+            return stored_files.load(
+                self.path,
+                file,
+                parse,
+                warn=self.warn or stored_files.warn_unreadable,
+                read_only=self.read_only,
+            )
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -147,7 +154,8 @@ class StateDirectory:
 
     def _log_error(self, error: OSError) -> None:
         if self._logged.is_new(self.path):
-            self.warn(
+            warn = self.warn or partial(log.condition, "state_not_saved")
+            warn(
                 f"Cannot use the state directory, nothing will survive a restart:"
                 f" {error.filename or self.path}: {error.strerror}"
             )

@@ -39,12 +39,16 @@ class UnreadableFile(NamedTuple):
 _unreadable: dict[str, UnreadableFile] = {}  # by path: found by this process, and not replaced since
 
 
+def warn_unreadable(text: str) -> None:
+    log.condition("stored_data_unreadable", text)
+
+
 def load(
     directory: str,
     file: Format,
     parse: Callable[[Json], T],
     *,
-    warn: Callable[[str], None] = log.warning,
+    warn: Callable[[str], None] = warn_unreadable,
     read_only: bool = False,
 ) -> T | None:
     """Return what can be read of a file; None if that is nothing, or it is missing, or `directory` is "".

@@ -146,13 +146,13 @@ class SimulatedHost(Host):
     def find_account(self, user: str, group: str | None) -> Account:
         return Account(os.geteuid(), os.getegid())
 
-    def open_fifo(self, path: str, owner: Account | None, warn: Callable[[str], None]) -> Fifo:
+    def open_fifo(self, path: str, owner: Account | None) -> Fifo:
         def record(line: str) -> None:
             self.environment.records.fifo_lines.setdefault(path, []).append(line)
 
         self.environment.records.fifo_lines.setdefault(path, [])
         return RecordedFifo(
-            str(self.environment.confinement.path(path)), warn, record, is_moved=not self._owns(path)
+            str(self.environment.confinement.path(path)), record, is_moved=not self._owns(path)
         )
 
     def _owns(self, path: str) -> bool:

@@ -27,10 +27,8 @@ __all__ = ["ConfinedGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"
 class RecordedFifo(Fifo):
     """With `is_moved` the path is not the configured one. No reader knows it, so lines are only recorded."""
 
-    def __init__(
-        self, path: str, warn: Callable[[str], None], record: Callable[[str], None], *, is_moved: bool
-    ) -> None:
-        super().__init__(path, None, warn)
+    def __init__(self, path: str, record: Callable[[str], None], *, is_moved: bool) -> None:
+        super().__init__(path, None)
         self._record = record
         self._is_moved = is_moved
 

@@ -75,4 +75,4 @@ class FileChecks(Component):
 
 
 def _log_problem(name: str, text: str) -> None:
-    log.warning(f"track_file {name}: {text}")
+    log.event(f"track_file {name}: {text}")

@@ -9,7 +9,9 @@ from typing import Any, Final, Protocol
 
 from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading, value_of
 from keepalive_py.config.blocks.track_file import TrackFile
+from keepalive_py.problem import Problem
 from keepalive_py.system.atomic_write import open_for_writing
+from keepalive_py.system.conditions import Condition
 from keepalive_py.track_file.inotify import GONE, OVERFLOW, Inotify, InotifyEvent
 from keepalive_py.track_file.path_entries import DirectoryEntry, path_entries
 
@@ -42,18 +44,18 @@ class WatchedFile:
     """A track_file. `value` is None until it was read; `entries` are the directory entries that its path
     depends on."""
 
-    __slots__ = ("entries", "file", "misreading", "value")
+    __slots__ = ("entries", "file", "not_created", "value")
 
     def __init__(self, file: TrackFile) -> None:
         self.file = file
-        self.misreading = ""
+        self.not_created = ""  # why `init_file` has failed
         self.value: int | None = None
         self.entries: frozenset[DirectoryEntry] = frozenset()
 
 
 class Watch:
     """Calls `report(name, value)` with the first number in each file and every change, and
-    `on_error(name, text)` with problems."""
+    `on_error(name, text)` with events for the log. A file that gives no number is a problem."""
 
     def __init__(self, report: Report, on_error: OnError, *, mounts: str = MOUNTS) -> None:
         self._report = report
@@ -65,6 +67,7 @@ class Watch:
         self._loop: Loop | None = None
         self._polled: set[str] = set()
         self._timer: Any = None
+        self._condition = Condition()
 
     def attach(self, loop: Loop) -> None:
         """Run in `loop` from now on; call it before `apply`."""
@@ -81,13 +84,16 @@ class Watch:
             self._polled.discard(name)
         for name, file in files.items():
             known = self._files.get(name)
-            if file.init_value is not None and (known is None or known.file != file):
-                overwrite = overwrites and file.init_overwrite and file.path not in tracked
-                self._create(name, file.path, file.init_value, overwrite=overwrite)
+            if known is not None and known.file == file:
+                continue
+            error = _create(file, overwrite=overwrites and file.init_overwrite and file.path not in tracked)
+            if error:
+                self._on_error(name, f"{file.path} {error}")
             if known is None or known.file.path != file.path:
-                self._add(name, file)
-            else:
-                known.file = file
+                known = self._add(name, file)
+            known.file, known.not_created = file, error
+            self._update(name, known)
+        self._condition.retain(f"track_file {name}" for name in files)
         self._unwatch_directories()
 
     def value(self, name: str) -> int | None:
@@ -107,21 +113,13 @@ class Watch:
 
     # Files.
 
-    def _add(self, name: str, file: TrackFile) -> None:
+    def _add(self, name: str, file: TrackFile) -> WatchedFile:
         self._files[name] = watched = WatchedFile(file)
         self._polled.discard(name)
         kind = _file_system(file.path, self._mounts)
         if kind in PSEUDO_FILE_SYSTEMS:
             self._poll(name, f"{file.path} is on {kind}, which reports no changes")
-        self._update(name, watched)
-
-    def _create(self, name: str, path: str, value: int, *, overwrite: bool) -> None:
-        try:
-            _write(path, f"{value}\n", overwrite=overwrite)
-        except FileExistsError:
-            return
-        except OSError as error:
-            self._on_error(name, f"{path} cannot be created: {os.strerror(error.errno or 0)}")
+        return watched
 
     def _update(self, name: str, watched: WatchedFile) -> None:
         """Resolve the path, watch its directories, and read the file."""
@@ -131,15 +129,25 @@ class Watch:
                 break
             watched.entries = entries
             self._watch_directories(name, entries)
+        if watched.not_created:
+            watched.not_created = _create(watched.file, overwrite=False)
+        path = watched.file.path
         try:
-            content = _read_start(watched.file.path)
+            content = _read_start(path)
+            why = misreading(content)
         except OSError as error:
-            self._poll(name, f"{watched.file.path} cannot be read now: {os.strerror(error.errno or 0)}")
-            return
-        value, why = value_of(content), misreading(content)
-        if why and why != watched.misreading:
-            self._on_error(name, f"{watched.file.path} {why}: it counts as {value}")
-        watched.misreading = why
+            if error.errno in NO_RESOURCES:  # that says nothing about the file
+                self._poll(name, f"{path} cannot be read now: {error.strerror}")
+                return
+            content, why = b"", watched.not_created or _why_unread(watched.file, error)
+        value, where = value_of(content), f"track_file {name}"
+        if why:
+            what, remedy = f"{path} {why}: it counts as {value}", "write a number to the file"
+            self._condition.report(
+                Problem("track_file_unusable", what, where, "", remedy), f"{where}: {what}"
+            )
+        else:
+            self._condition.clear(where)
         if value != watched.value:
             watched.value = value
             self._report(name, value)
@@ -231,6 +239,24 @@ def _concerns(watched: WatchedFile, directories: set[str], name: str | None) -> 
     )
 
 
+def _create(file: TrackFile, *, overwrite: bool) -> str:
+    """Do what `init_file` says. Return why that has failed, or ""."""
+    try:
+        if file.init_value is not None:
+            _write(file.path, f"{file.init_value}\n", overwrite=overwrite)
+    except FileExistsError:
+        pass
+    except OSError as error:
+        return f"cannot be created: {os.strerror(error.errno or 0)}"
+    return ""
+
+
+def _why_unread(file: TrackFile, error: OSError) -> str:
+    """Return "" for a file that may be absent: without `init_file`, many exist only during maintenance."""
+    may_be_absent = file.init_value is None and os.path.isdir(os.path.dirname(file.path) or ".")
+    return "" if may_be_absent and error.errno == errno.ENOENT else f"cannot be read: {error.strerror}"
+
+
 def _write(path: str, text: str, *, overwrite: bool) -> None:
     """Create the file, or replace its content. Raise FileExistsError, OSError."""
     flags = os.O_TRUNC | os.O_NOFOLLOW if overwrite else os.O_EXCL | os.O_NOFOLLOW
@@ -242,17 +268,11 @@ def _write(path: str, text: str, *, overwrite: bool) -> None:
 
 
 def _read_start(path: str) -> bytes:
-    """Return the first bytes of a file, or nothing if it cannot be read. Raise OSError if this process lacks
-    resources, which says nothing about the file. O_NONBLOCK: a FIFO must not block."""
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    except OSError as error:
-        if error.errno in NO_RESOURCES:
-            raise
-        return b""
+    """Return the first bytes of a file. Raise OSError. O_NONBLOCK: a FIFO must not block."""
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         return os.read(fd, MAX_LINE_LENGTH)
-    except OSError:
+    except BlockingIOError:
         return b""
     finally:
         os.close(fd)

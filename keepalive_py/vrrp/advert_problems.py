@@ -19,6 +19,9 @@ def advert_problems(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
         yield Problem(
             "vrrp_advert_refused", what, where, f"from {refused['address']}: {refused['reason']}", remedy
         )
+    elif evidence := status.get("second_master"):
+        remedy = "let IP protocol 112 pass between the nodes, and give them the same virtual_router_id"
+        yield Problem("vrrp_second_master", "another node is master too", where, evidence, remedy)
     if foreign and time.time() - foreign["at"] < REFUSAL_TIME:
         what = "another cluster uses its virtual_router_id, so only one of both has a master"
         evidence = f"{foreign['address']} advertises {foreign['virtual_address']}, and none of our addresses"

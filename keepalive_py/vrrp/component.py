@@ -77,7 +77,7 @@ class VrrpComponent(Component):
         self.observers: list[Callable[[object], None]] = []  # get each message of the process
         self._options = options
         self._event_log = event_log
-        self._notifications = Notifications(notifier, log.warning)
+        self._notifications = Notifications(notifier)
         self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, self._send_values, options.host)
         self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
@@ -208,7 +208,7 @@ class VrrpComponent(Component):
         try:
             dump = await asyncio.wait_for(answer, DUMP_TIMEOUT)
         except TimeoutError:
-            log.warning("The VRRP process does not answer: its dump is not written")
+            log.event("The VRRP process does not answer: its dump is not written")
             return None
         finally:
             self._dump_requests.remove(answer)

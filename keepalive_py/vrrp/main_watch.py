@@ -127,4 +127,4 @@ class SpareNotifier:
             )  # fmt: skip
             self._children.append(child)
         except OSError as error:
-            log.warning(f"Call of script {command.argv[0]} failed: {error.strerror}")
+            log.event(f"Call of script {command.argv[0]} failed: {error.strerror}")

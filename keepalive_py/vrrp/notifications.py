@@ -24,6 +24,7 @@ from keepalive_py.notify.scripts import LaunchFailed, Running
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.problem import Problem
+from keepalive_py.system import log
 from keepalive_py.system.subprocesses import script_environment
 from keepalive_py.vrrp import messages
 
@@ -38,16 +39,16 @@ BODIES: Final = {
     "BACKUP": "=> {} is nolonger owning VRRP VIPs <=",
 }
 Launch = Callable[[Script, Callable[[], None]], Running]
-Warn = Callable[[str], None]
 
 
 @dataclass(slots=True)
 class ScriptQueue:
     """The scripts of one instance or group. Each entry has those of one state. `failures` has the scripts of
-    the present state whose last run has failed; they run again after `retry` seconds."""
+    the present state whose last run has failed; they run again after `retry` seconds. `on_other_result` gets
+    the results of all other scripts."""
 
     launch: Launch
-    warn: Warn
+    on_other_result: Callable[[Script, str], None]
     waiting: deque[list[Script]] = field(default_factory=deque)
     current: list[Script] = field(default_factory=list)
     is_running: bool = False
@@ -115,7 +116,7 @@ class ScriptQueue:
             running = self.launch(script, on_exit)
         except LaunchFailed as failure:
             self.is_running = False
-            self.warn(f"Call of script {script.command} failed: {failure}")
+            log.event(f"Call of script {script.command} failed: {failure}")
             self._note_result(script, str(failure))
         else:
             if self.is_running:
@@ -127,6 +128,7 @@ class ScriptQueue:
             self.plan_retry()
         else:
             self.failures.pop(script, None)
+            self.on_other_result(script, failure)
 
     def plan_retry(self) -> None:
         """Follow `retry` and `failures`."""
@@ -142,9 +144,8 @@ class ScriptQueue:
 class Notifications:
     """Turns messages of the VRRP process into notifications, by the settings of `config`."""
 
-    def __init__(self, notifier: Notifier, warn: Warn) -> None:
+    def __init__(self, notifier: Notifier) -> None:
         self.notifier = notifier
-        self.warn = warn
         self.config = Config()
         self._former: Mapping[str, StateKeywords] = {}
         self._queues: dict[tuple[str, str], ScriptQueue] = {}
@@ -216,7 +217,9 @@ class Notifications:
     def _queue(self, kind: str, name: str) -> ScriptQueue:
         key = kind, name
         if key not in self._queues:
-            self._queues[key] = ScriptQueue(self.notifier.scripts.start_now, self.warn)
+            self._queues[key] = ScriptQueue(
+                self.notifier.scripts.start_now, self.notifier.scripts.failures.note
+            )
         return self._queues[key]
 
     def _write(self, kind: str, name: str, state: str, priority: int) -> None:

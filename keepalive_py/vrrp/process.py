@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from keepalive_py.system import log, succession
 from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.core import VrrpCore
@@ -48,6 +49,7 @@ class VrrpProcess(VrrpCore):
         self.spare = SpareNotifier()
         self.watch = MainWatch(self._on_silence, is_needed=self._depends_on_main)
         self._scheduled: ProcessSettings | None = None
+        self._scheduling = Condition()
 
     def handle(self, message: object) -> None:
         self.watch.on_message()
@@ -73,7 +75,7 @@ class VrrpProcess(VrrpCore):
         gc.freeze()
         if process != self._scheduled:
             self._scheduled = process
-            schedule(process)
+            self._scheduling.set(schedule(process))
         saved = None if message.predecessor is None else self._take_state(message.predecessor)
         self.speaker.configure(message, saved)
         if saved:
@@ -93,7 +95,7 @@ class VrrpProcess(VrrpCore):
 
     def _on_silence(self, is_silent: bool) -> None:
         if is_silent:
-            log.warning("The main process is silent: VRRP instances that track its results give way")
+            log.event("The main process is silent: VRRP instances that track its results give way")
             self.spare.run()
         self.speaker.distrust_values(is_silent)
 
@@ -104,7 +106,7 @@ class VrrpProcess(VrrpCore):
             with socket.socket(fileno=descriptor) as end:
                 saved, _ = succession.ask(end, succession.TAKE)
         except OSError as error:
-            log.warning(f"Cannot continue the previous VRRP process: {error}; only its masters go on")
+            log.event(f"Cannot continue the previous VRRP process: {error}; only its masters go on")
             return None
         self.kernel.record.originals.update(saved["sysctls"])
         self.interfaces.resume(saved["host"])

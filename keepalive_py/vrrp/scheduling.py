@@ -10,8 +10,9 @@ import contextlib
 import os
 from typing import Final
 
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
-from keepalive_py.system.process import lock_memory, set_affinity
+from keepalive_py.system.process import lock_memory, refused_setting, set_affinity
 from keepalive_py.vrrp.process_settings import ProcessSettings
 
 __all__ = ["hasten_start", "schedule"]
@@ -25,19 +26,28 @@ def hasten_start(pid: int) -> None:
         os.setpriority(os.PRIO_PROCESS, pid, HIGHEST_NICE)
 
 
-def schedule(settings: ProcessSettings) -> None:
-    """Let this process run before all ordinary ones, if the host allows it. Its children are ordinary."""
-    with contextlib.suppress(OSError):
+def schedule(settings: ProcessSettings) -> list[Problem]:
+    """Let this process run before all ordinary ones, if the host allows it. Its children are ordinary.
+
+    Return the refusals of what the configuration asks for. Many containers refuse the default priority."""
+    problems = []
+    try:
         lock_memory(settings.is_locked)
+    except OSError as error:
+        if settings.is_locked:
+            problems.append(refused_setting("vrrp_no_swap", error))
     if settings.cpus:
-        with contextlib.suppress(OSError):
+        try:
             set_affinity(settings.cpus)
+        except OSError as error:
+            problems.append(refused_setting("vrrp_cpu_affinity", error))
     priority = settings.realtime_priority or DEFAULT_PRIORITY
     try:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except OSError as error:
-        log.warning(
-            f"VRRP runs without real-time priority ({error.strerror}): adverts may be late under load"
-        )
+        if settings.realtime_priority:
+            problems.append(refused_setting("vrrp_rt_priority", error))
+        log.event(f"VRRP runs without real-time priority ({error.strerror}): adverts may be late under load")
         with contextlib.suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, 0, HIGHEST_NICE if settings.nice is None else settings.nice)
+    return problems

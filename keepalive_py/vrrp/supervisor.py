@@ -10,11 +10,13 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Final
 
 from keepalive_py.problem import Problem
 from keepalive_py.system import identity, log, succession
 from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.stored import Json
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.event_loop import open_alarm
@@ -50,6 +52,7 @@ class Supervisor:
         self._greeting = greeting
         self._on_tick = on_tick
         self._pid_file = pid_file
+        self._pid_condition = Condition()
         self._predecessor = succession.find(TITLE)
         self._handled = self._silent_ticks = 0
         self._max_ticks = START_TICKS
@@ -89,7 +92,7 @@ class Supervisor:
         try:
             return (await asyncio.to_thread(succession.ask, self._predecessor.end, succession.LOOK))[0]
         except OSError as error:
-            log.warning(f"Cannot continue the previous VRRP process: {error}; starting a new one")
+            log.event(f"Cannot continue the previous VRRP process: {error}; starting a new one")
             self._end_predecessor()
             return {}
 
@@ -124,10 +127,8 @@ class Supervisor:
 
     def _write_pid(self) -> None:
         if self._pid_file:
-            try:
-                write_atomic(self._pid_file, f"{self.process.pid}\n".encode(), mode=0o644)
-            except OSError as error:
-                log.warning(f"Cannot write {self._pid_file}: {error.strerror}")
+            write = partial(write_atomic, self._pid_file, f"{self.process.pid}\n".encode(), mode=0o644)
+            self._pid_condition.do(write, unwritten(self._pid_file), f"Cannot write {self._pid_file}")
 
     # ------------------------------------------------------------ signs of life
 
@@ -170,7 +171,7 @@ class Supervisor:
         self._silent_ticks += 1
         if self._silent_ticks == self._max_ticks and self.process.is_connected:
             text = f"The VRRP process has not answered for {self._max_ticks * TICK:g} s: replacing it"
-            log.logger.error(text, kind="worker")
+            log.condition("vrrp_process_replaced", text, kind="worker", is_error=True)
             self._replaced_at = time.monotonic()
             self.process.kill()
         self.send(messages.Heartbeat(self._handled))
@@ -200,6 +201,7 @@ class Supervisor:
             os.close(self._alarm)
             self._alarm = None
             self._pass_descriptors()
+        self._pid_condition.forget()
         self.process.is_stopping = True
         self.send(message)
         if not await self._wait(self._stopped):
@@ -212,7 +214,7 @@ class Supervisor:
         if end is not None and self.process.pid is not None:
             succession.Predecessor(self.process.pid, end).leave(TITLE)
         else:
-            log.warning("The VRRP process does not go on during the upgrade: adverts pause")
+            log.event("The VRRP process does not go on during the upgrade: adverts pause")
             await self.process.stop()
 
     async def stop(self, *, keep: bool) -> None:
@@ -221,7 +223,7 @@ class Supervisor:
             await self.process.stop()
             await self.process.start()
             if not await self._send_last(messages.Stop()):
-                log.warning("The VRRP process did not stop in time: virtual addresses may remain")
+                log.event("The VRRP process did not stop in time: virtual addresses may remain")
         await self.process.stop()
         if self._pid_file:
             with contextlib.suppress(OSError):

@@ -20,6 +20,7 @@ from keepalive_py.client_address.ebpf.counters import INSERT_COUNTERS, read_coun
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.bpf import filters, programs
 from keepalive_py.kernel.namespaces import run_in
@@ -27,7 +28,7 @@ from keepalive_py.net import Endpoint, Protocol, packed_ipv6
 from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
-from keepalive_py.system.log import LogOnce
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -75,6 +76,11 @@ def missing_insertion(config: Config) -> str:
     )
 
 
+FAILURE: Final = Problem(
+    "toa_not_inserted", "real servers do not get client addresses", remedy="correct `toa { insert }`"
+)
+
+
 class OptionInserter(Component):
     """The component. It is idle without an `insert` block or without FULLNAT services."""
 
@@ -85,30 +91,25 @@ class OptionInserter(Component):
         self._state = state  # remembers that filters are attached, for the next start
         self._program: InsertProgram | None = None
         self._namespace: str | None = None
-        self._error = ""
-        self._logged = LogOnce()
+        self._condition = Condition()
         self._lock = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
 
     async def prepare(self, config: Config) -> None:
         block, services = insert_block(config), fullnat_services(config)
         if block is None or not services:
             return
         if self._dataplane not in KERNEL_DATAPLANES:
-            log.warning(
+            log.event(
                 f"toa insert has no effect: {self._dataplane} handles the option itself, or has no traffic"
             )
             return
-        self._logged.forget_all()
         self._namespace = config.global_defs.net_namespace_ipvs
         if self._program is None:
             self._program = InsertProgram()
         self._program.block = block
         self._program.has_syn_proxy = any(vs.syn_proxy for vs in config.virtual_servers)
         self._program.configured |= services
-        await self._update(self._program)
-        if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._keep_attached(), name=self.name)
+        await self._keep_attached(self._program)
 
     async def configure(self, config: Config) -> None:
         program = self._program
@@ -118,7 +119,7 @@ class OptionInserter(Component):
             return
         program.configured = fullnat_services(config) if insert_block(config) is not None else set()
         if program.configured:
-            await self._update(program)
+            await self._keep_attached(program)
         else:
             await self._remove(program)
 
@@ -135,29 +136,18 @@ class OptionInserter(Component):
         return {
             "interfaces": sorted(interface.name for interface in tuple(program.attached)),
             "services": len(program.services),
-            "trouble": self._error,
+            "trouble": "; ".join(problem.evidence for problem in self._condition.problems),
             "counters": {name: sum(values) for name, values in program.counters().items()},
         }
 
-    def problems(self) -> list[Problem]:
-        if self._program is None or not self._error:
-            return []
-        what, remedy = "real servers do not get client addresses", "correct `toa { insert }`; see the log"
-        return [Problem("toa_not_inserted", what, "", self._error, remedy)]
-
     async def _end_task(self) -> None:
-        task, self._task = self._task, None
-        if task is not None:
-            async with self._lock:  # its thread would go on, and attach the program again
-                task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        async with self._lock:  # its thread would go on, and attach the program again
+            await self._condition.end()
 
-    async def _keep_attached(self) -> None:
-        while True:
-            await asyncio.sleep(CHECK_INTERVAL)
-            if self._program is not None:
-                with log.guard(self.name):
-                    await self._update(self._program)
+    async def _keep_attached(self, program: InsertProgram) -> None:
+        async with self._lock:
+            await self._condition.pause()
+        await self._condition.keep(lambda: self._update(program), FAILURE, every=CHECK_INTERVAL)
 
     async def _remove(self, program: InsertProgram) -> None:
         self._program = None
@@ -165,29 +155,21 @@ class OptionInserter(Component):
         try:
             await self._run(program.remove)
         except (KeepaliveError, OSError) as error:
-            log.warning(f"Cannot remove the eBPF program for client addresses: {error}")
+            log.event(f"Cannot remove the eBPF program for client addresses: {error}")
             return
         self._state.save(FILE, {"attached": False})
         log.info("Client addresses are no longer sent to real servers")
 
-    async def _update(self, program: InsertProgram) -> None:
+    async def _update(self, program: InsertProgram) -> list[Problem]:
         try:
             added = await self._run(program.update)
         except (KeepaliveError, OSError) as error:
-            self._set_error(f"Client addresses are not sent to real servers: {error}")
-            return
-        absent = ", ".join(program.absent)
-        self._set_error(
-            f"toa insert: {absent} is missing, down, or part of another interface" if absent else ""
-        )
+            return [replace(FAILURE, evidence=f"Client addresses are not sent to real servers: {error}")]
         if added:
             self._state.save(FILE, {"attached": True})
             log.info(f"Client addresses are sent to real servers, for packets from {', '.join(added)}")
-
-    def _set_error(self, text: str) -> None:
-        self._error = text
-        if self._logged.is_new("error", text) and text:
-            log.warning(text)
+        evidence = f"toa insert: {', '.join(program.absent)} is missing, down, or part of another interface"
+        return [replace(FAILURE, evidence=evidence)] if program.absent else []
 
     async def _run(self, function: Callable[[], T]) -> T:
         async with self._lock:

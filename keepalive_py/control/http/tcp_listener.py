@@ -14,60 +14,60 @@ from typing import TYPE_CHECKING, Final
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.connection_limits import ConnectionLimiter
-from keepalive_py.control.http.errors import ErrorFunction, LogFunction
+from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.guesses import TokenAuthenticator
 from keepalive_py.control.http.tokens import BadTokens, Tokens, read_tokens
 from keepalive_py.control.http.unix_socket import load_server
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.entropy import Deferred
 
 if TYPE_CHECKING:
     from keepalive_py.control.http.server import Server
 
-REMEDY: Final = "correct the files or the address of the block `control`, and reload"
+REMEDY: Final = "correct the files or the address of the block `control`"
 
 
 class TcpListener:
     """Has at most one listening socket."""
 
-    def __init__(self, host: Backend, warn: LogFunction, internal_error: ErrorFunction) -> None:
+    def __init__(self, host: Backend, internal_error: ErrorFunction) -> None:
         self.host = host
-        self.warn = warn
         self.internal_error = internal_error
         self.block: ControlApi | None = None
         self.server: Server | None = None
-        self.authenticator = TokenAuthenticator(Tokens([]), warn)
-        self.problem: Problem | None = None
+        self.authenticator = TokenAuthenticator(Tokens([]), log.event)
+        self.condition = Condition()
         self._lock = asyncio.Lock()
         self._deferred = Deferred()
 
     async def configure(self, block: ControlApi | None) -> None:
         """Listen as `block` says; not at all for None."""
         if block is None:
-            await self._deferred.cancel()
-            await self._configure(None)
+            await self.close()
         else:
-            await self._deferred.run(lambda: self._configure(block))
+            await self._deferred.run(lambda: self._keep(block))
 
-    async def _configure(self, block: ControlApi | None) -> None:
+    async def _keep(self, block: ControlApi) -> None:
+        async with self._lock:  # a cancelled change could leave a socket open
+            await self.condition.pause()
+        failure = Problem(
+            "control_not_served", f"Cannot serve the control API on {block.listen}", remedy=REMEDY
+        )
+        await self.condition.keep(lambda: self._attempt(block), failure)
+
+    async def _attempt(self, block: ControlApi) -> None:
         async with self._lock:
             try:
                 await self._change(block)
-                self.problem = None
-            except (OSError, ssl.SSLError, BadTokens) as error:
-                where = f" on {block.listen}" if block is not None else ""
+            except (OSError, BadTokens) as error:
                 effect = "; keeping the previous settings" if self.server is not None else ""
-                what, why = f"Cannot serve the control API{where}", f"{describe(error)}{effect}"
-                self.warn(f"{what}: {why}")
-                self.problem = Problem("control_not_served", what, evidence=why, remedy=REMEDY)
-            except Exception as error:  # the boundary: balancing does not need the API
-                self.internal_error("the control API on TCP", error)
+                raise KeepaliveError(f"{describe(error)}{effect}") from None
 
-    async def _change(self, block: ControlApi | None) -> None:
+    async def _change(self, block: ControlApi) -> None:
         """Raises OSError, ssl.SSLError, BadTokens."""
-        if block is None:
-            await self._stop()
-            return
         tokens, context = await asyncio.to_thread(read_credentials, block)
         if self.server is not None and self.block is not None and self.block.listen == block.listen:
             self.authenticator.tokens = tokens
@@ -77,7 +77,7 @@ class TcpListener:
             from keepalive_py.control.http import server
             from keepalive_py.control.http.application import Api
 
-            authenticator = TokenAuthenticator(tokens, self.warn)
+            authenticator = TokenAuthenticator(tokens, log.event)
             api = Api(self.host, server.RESOURCES, authenticator.identify, self.internal_error)
             configure_limits(api.limiter, block, context)
             started = await server.serve_tcp(api, block.listen)
@@ -94,6 +94,7 @@ class TcpListener:
     async def close(self) -> None:
         await self._deferred.cancel()
         async with self._lock:
+            await self.condition.end()
             await self._stop()
 
 

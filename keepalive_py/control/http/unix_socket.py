@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.control.http.errors import ApiError, ErrorFunction, LogFunction, unavailable
+from keepalive_py.control.http.errors import ApiError, ErrorFunction, unavailable
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.problem import Problem
 from keepalive_py.system import late_imports, log
+from keepalive_py.system.conditions import Condition
 
 if TYPE_CHECKING:
     from keepalive_py.control.backend import Backend
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
 BACKLOG: Final = 128  # clients that wait until the socket is served
 SERVER_MODULE: Final = "keepalive_py.control.http.server"
 PRIVATE_DIRECTORY: Final = 0o700  # mode
-RETRY_INTERVAL: Final = 5.0  # seconds until the next attempt to serve a waiting client
 REFUSAL_TIMEOUT: Final = 1.0  # seconds for a client to take a refusal
 
 FindHost = Callable[[], Awaitable["Backend"]]  # raises KeepaliveError if the daemon cannot answer now
@@ -42,7 +43,7 @@ class ControlSocketService(Component):
 
     def __init__(self, host: FindHost, path: str | None, group: str | None) -> None:
         self.path = path
-        self.socket = ControlSocket(host, log.warning, log.internal_error, group)
+        self.socket = ControlSocket(host, log.internal_error, group)
 
     async def configure(self, config: Config) -> None:
         if self.path is not None and not self.socket.path:
@@ -54,19 +55,17 @@ class ControlSocketService(Component):
 
 
 class ControlSocket:
-    """Without its socket the daemon runs on and logs a warning."""
+    """Without its socket the daemon runs on, and tries again."""
 
     def __init__(
         self,
         host: FindHost,
-        warn: LogFunction,
         internal_error: ErrorFunction,
         group: str | None = None,
     ) -> None:
         """Members of `group` may read from the socket."""
         self.host = host
         self.group = group
-        self.warn = warn
         self.internal_error = internal_error
         self.path: str | None = None
         self.channel: socket.socket | None = None
@@ -74,32 +73,29 @@ class ControlSocket:
         self._inode: tuple[int, int] | None = None  # device and number of the file
         self._starting: asyncio.Task[None] | None = None
         self._reading = False
-        self._retry: asyncio.TimerHandle | None = None
+        self._opening, self._admitting, self._serving = Condition(), Condition(), Condition()
 
     def open(self, path: str) -> None:
-        try:
-            self.channel = listen(path)
-            status = os.stat(path)
-        except OSError as error:
-            self.warn(
-                f"Cannot create control socket {path}: {error.strerror or error}; continuing without it"
-            )
-            return
+        what, remedy = "cannot create the control socket", "correct the directory, or --control"
+        failure = Problem("control_not_served", what, path, remedy=remedy)
+        self._opening.do(lambda: self._open(path), failure, f"Cannot create control socket {path}")
+
+    def _open(self, path: str) -> None:
+        self.channel = listen(path)
+        status = os.stat(path)
         self.path, self._inode = path, (status.st_dev, status.st_ino)
-        if self.group is not None:
-            try:
-                admit_group(path, self.group)
-            except (KeyError, OSError) as error:
-                reason = error.strerror if isinstance(error, OSError) else "there is no such group"
-                self.warn(f"Cannot open control socket {path} to group {self.group}: {reason}")
+        if (group := self.group) is not None:
+            what = f"Cannot open control socket {path} to group {group}"
+            failure = Problem("control_not_served", what, remedy="create the group, or name another")
+            self._admitting.do(lambda: admit_group(path, group), failure, what)
         self._wait_for_client()
 
     async def recreate_if_missing(self) -> None:
         if self.path is None or is_present(self.path):
             return
-        self.warn(f"Control socket {self.path} was removed, creating it again")
+        log.event(f"Control socket {self.path} was removed, creating it again")
         await self.close()
-        self.server = self._starting = self._retry = None
+        self.server = self._starting = None
         self.open(self.path)
 
     def _wait_for_client(self) -> None:
@@ -126,19 +122,25 @@ class ControlSocket:
         except KeepaliveError as error:
             if await refuse(self.channel, unavailable(str(error))):
                 self._wait_for_client()
-                return
+            else:
+                self._serve_later(str(error))
         except OSError as error:  # usually no file descriptors are left
-            reason = error.strerror or error
-            self.warn(f"Cannot serve the control socket: {reason}; retrying in {RETRY_INTERVAL:g} s")
+            self._serve_later(error.strerror or str(error))
         except Exception as error:  # the boundary: balancing does not need the API
             self.internal_error("the control server", error)
-        if self.server is None:
-            self._retry = asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._wait_for_client)
+            self._serve_later("internal error")
+        else:
+            self._serving.clear()
+
+    def _serve_later(self, reason: str) -> None:
+        what = "Cannot serve the control socket"
+        self._serving.report(Problem("control_not_served", what, "", reason), f"{what}: {reason}; retrying")
+        self._serving.retry(self._wait_for_client)
 
     async def close(self) -> None:
         self._stop_reading()
-        if self._retry is not None:
-            self._retry.cancel()
+        for condition in (self._opening, self._admitting, self._serving):
+            condition.forget()
         if self._starting is not None:
             self._starting.cancel()
             await asyncio.gather(self._starting, return_exceptions=True)
@@ -203,8 +205,11 @@ def listen(path: str) -> socket.socket:
 
 
 def admit_group(path: str, name: str) -> None:
-    """Let a group connect to the socket and enter its directory. Raises KeyError, OSError."""
-    number = grp.getgrnam(name).gr_gid
+    """Let a group connect to the socket and enter its directory. Raises KeepaliveError, OSError."""
+    try:
+        number = grp.getgrnam(name).gr_gid
+    except KeyError:
+        raise KeepaliveError("there is no such group") from None
     directory = os.path.dirname(os.path.abspath(path))
     if stat.S_IMODE(os.stat(directory).st_mode) == PRIVATE_DIRECTORY:
         os.chown(directory, -1, number)

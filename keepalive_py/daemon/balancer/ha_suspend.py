@@ -8,13 +8,13 @@ from typing import ClassVar
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer, log_events
-from keepalive_py.errors import KeepaliveError
 from keepalive_py.health import suspension
 from keepalive_py.health.messages import event_messages
-from keepalive_py.kernel.address_watch import AddressWatch
+from keepalive_py.kernel.address_watch import FAILURE, AddressWatch
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 __all__ = ["HaSuspend"]
 
@@ -28,6 +28,7 @@ class HaSuspend(Component):
         self._open_kernel = open_kernel
         self._balancer = balancer
         self._watch: AddressWatch | None = None
+        self._condition = Condition()
 
     async def prepare(self, config: Config) -> None:
         """Read the addresses before the services of `config` are made: these decide which of them are
@@ -38,17 +39,22 @@ class HaSuspend(Component):
         if not services:
             self._close_watch()
         elif self._watch is None:
-            watch = AddressWatch(self.on_addresses, self._open_kernel())
-            try:
-                await watch.start()
-            except (KeepaliveError, OSError) as error:
-                watch.close()
-                log.warning(f"ha_suspend: cannot read the addresses of this host: {error}; all checks run")
-                self._balancer.present = frozenset(
-                    vs.endpoint.address for vs in services if vs.endpoint is not None
-                )
-                return
-            self._watch, self._balancer.present = watch, watch.known
+            self._balancer.present = frozenset(
+                vs.endpoint.address for vs in services if vs.endpoint is not None
+            )
+            await self._condition.keep(self._start_watch, FAILURE)
+
+    async def _start_watch(self) -> None:
+        watch = AddressWatch(self.on_addresses, self._open_kernel())
+        try:
+            await watch.start()
+        except BaseException:
+            watch.close()
+            raise
+        self._watch = watch
+        if self._condition.problems:  # the checks run already
+            self.on_addresses(watch.known)
+        self._balancer.present = watch.known
 
     def on_addresses(self, present: frozenset[Address]) -> None:
         """Suspend and resume checks: this host now has the addresses `present`."""
@@ -72,6 +78,7 @@ class HaSuspend(Component):
         )
 
     def _close_watch(self) -> None:
+        self._condition.cancel()
         if self._watch is not None:
             self._watch.close()
             self._watch = None

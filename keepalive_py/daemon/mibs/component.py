@@ -247,7 +247,7 @@ class SnmpComponent(Component):
             try:
                 rows = self._routers(await self._read_state())
             except KeepaliveError as error:
-                log.warning(f"SNMP: no trap for a new master: {error}")
+                log.event(f"SNMP: no trap for a new master: {error}")
                 continue
             for row in rows:
                 if self._agent is not None and row.instance.router.name in names and row.instance.is_master:

@@ -31,7 +31,7 @@ class ConfigWatch(Component):
             from keepalive_py.sources.watch import FileWatch  # imports watchdog
 
             with log.guard(self.name):
-                self._watch = FileWatch(self._reload, log.warning)
+                self._watch = FileWatch(self._reload, log.event)
                 self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
 
     def on_read_start(self) -> None:

@@ -8,9 +8,12 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.keywords.fullnat import LIMITED_KEYWORDS
-from keepalive_py.config.language.diagnostics import Diagnostic, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.model import Config
+from keepalive_py.daemon.reload.loading import LEFT_OUT
+from keepalive_py.daemon.reload.reload_checks import LOSS_CODES
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.problem import Problem
 
 __all__ = ["IgnoredSettings"]
@@ -20,6 +23,8 @@ KINDS: Final = {  # codes of diagnostics, by the kind of problem
     "not_implemented": ("not-implemented", "group-family"),
     "unknown_keyword": ("unknown-keyword", "unknown-block"),
 }
+# Warnings that leave something out. All errors do.
+OMISSIONS: Final = {*LOSS_CODES, "no-check-left", "no-fifo", "regex-unusable", "undefined-reference"}
 
 
 class IgnoredSettings(Component):
@@ -37,6 +42,7 @@ class IgnoredSettings(Component):
         self._problems = list(self._of_dataplane(config))
         for kind, codes in KINDS.items():
             self._problems += _problems(kind, (each for each in diagnostics if each.code in codes))
+        self._problems += _problems("config_left_out", filter(_is_other_omission, diagnostics))
 
     def problems(self) -> list[Problem]:
         return self._problems
@@ -49,13 +55,22 @@ class IgnoredSettings(Component):
                 yield Problem("not_implemented", what, _place(vs.where), f"it {support}", "remove the line")
 
 
+def _is_other_omission(diagnostic: Diagnostic) -> bool:
+    """Tell whether a part of the file does not run as it is written, and no other problem says so."""
+    code = diagnostic.code
+    if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
+        return False
+    is_omission = diagnostic.severity is Severity.ERROR or code in OMISSIONS
+    return is_omission and not any(repaired_settings([diagnostic]))
+
+
 def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]:
     """Yield one problem for each summary, at its first line."""
     first: dict[str, Diagnostic] = {}
     for diagnostic in diagnostics:
         first.setdefault(diagnostic.summary, diagnostic)
     for each in islice(first.values(), MAX_PROBLEMS):
-        effect, _, advice = each.notes[0].partition(": ")
+        effect, _, advice = next(iter(each.notes), "").partition(": ")
         remedy = advice or each.label or "correct or remove the line"
         yield Problem(kind, each.summary, _place(each.subject), effect, remedy)
 

@@ -9,7 +9,7 @@ import os
 import pwd
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
@@ -31,6 +31,8 @@ from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import NO_SCRIPT, ScriptPolicy
+from keepalive_py.problem import Problem
+from keepalive_py.problem import Severity as Urgency
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
 from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.rendered import Rendered
@@ -41,6 +43,11 @@ if TYPE_CHECKING:
 EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
 PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
+LEFT_OUT = {  # the problems by the code of the error
+    "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
+    "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
+    "check-cannot-run": Problem("check_cannot_run", "a check is left out"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +71,9 @@ class LoadedConfig:
     pinned: bool = False  # because of an operator
     lacks_interface: bool = False  # keepalived checks no scripts then
     known: KnownBlocks | None = None  # virtual servers that the next reading can find again
+    left_out: tuple[Problem, ...] = ()  # the scripts and keys that the host may still provide
+    refused_scripts: frozenset[Script] = frozenset()
+    unvetted: Loaded | None = None  # with them; None if nothing is left out
 
     @property
     def origin(self) -> str:
@@ -180,7 +190,19 @@ def selected(loaded: Loaded, options: Options) -> Loaded:
 
 
 def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
-    loaded = selected(loaded, options)
+    return vet_on_host(selected(loaded, options))
+
+
+def vet_again(before: LoadedConfig) -> LoadedConfig:
+    """Return the same configuration with the scripts and keys that can be used now."""
+    assert before.unvetted is not None
+    after = vet_on_host(before.unvetted, before.refused_scripts)
+    kept = ("files", "watched", "begun", "capture", "generation", "instead_of", "why", "pinned")
+    return dataclasses.replace(after, **{name: getattr(before, name) for name in kept})
+
+
+def vet_on_host(unvetted: Loaded, retried: frozenset[Script] = frozenset()) -> LoadedConfig:
+    loaded = unvetted
     if loaded.config is not None and loaded.config.bfd_instances:
         from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords  # imports hashlib
 
@@ -189,7 +211,21 @@ def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
         loaded = read_hmac_keys(loaded)
     if loaded.config is not None and loaded.config.has_python_checks():
         loaded = import_module(PYTHON_VETTING).vet(loaded)
-    return check_interfaces(check_scripts(loaded))
+    ready = check_interfaces(check_scripts(loaded, retried))
+    left_out = (*missing_files(ready.errors), *ready.left_out)
+    return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
+
+
+def missing_files(errors: Iterable[Diagnostic]) -> Iterator[Problem]:
+    """Yield one problem for each block that lacks a file."""
+    summaries: dict[tuple[str, str], list[str]] = {}
+    for error in errors:
+        if error.code in LEFT_OUT:
+            where = "" if error.subject is None else f"{error.subject.file}:{error.subject.line}"
+            summaries.setdefault((error.code, where), []).append(error.summary)
+    remedy = "provide what is missing; it is used without a reload"
+    for (code, where), texts in summaries.items():
+        yield dataclasses.replace(LEFT_OUT[code], where=where, evidence="; ".join(texts), remedy=remedy)
 
 
 def check_interfaces(loaded: LoadedConfig) -> LoadedConfig:
@@ -257,11 +293,11 @@ def random_number(low: int, high: int) -> int:
     return random.randint(low, high)
 
 
-def check_scripts(loaded: Loaded) -> LoadedConfig:
+def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> LoadedConfig:
     config = loaded.config
     if config is None:
         return LoadedConfig(None, loaded.diagnostics, files=loaded.files, watched=loaded.watched)
-    vetting = ScriptChecker(policy_of(config))
+    vetting = ScriptChecker(policy_of(config), retried=retried)
     diagnostics = loaded.diagnostics
     vetted = with_sender(vetting.run(config, loaded.known))
     scripts = list(dict.fromkeys(scripts_of(config, loaded.known)))
@@ -281,6 +317,8 @@ def check_scripts(loaded: Loaded) -> LoadedConfig:
         loaded.files,
         watched,
         known=loaded.known,
+        left_out=tuple(vetting.problems()),
+        refused_scripts=vetting.refused(),
     )
 
 

@@ -6,48 +6,66 @@ import contextlib
 import os
 import time
 from collections.abc import Iterator
+from functools import partial
 
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import append_text, open_for_writing, write_atomic
+from keepalive_py.system.conditions import Condition, unwritten
 
-__all__ = ["create_flag_file", "write_config_copy", "write_diagnostics"]
-
-
-@contextlib.contextmanager
-def create_flag_file(path: str | None) -> Iterator[None]:
-    """Let this file exist during the body: other programs then do not change the configuration."""
-    if path is None:
-        yield
-        return
-    with contextlib.suppress(OSError):
-        os.close(open_for_writing(path, os.O_CREAT, 0o644))
-    try:
-        yield
-    finally:
-        with contextlib.suppress(OSError):
-            os.unlink(path)
+__all__ = ["OutputFiles"]
 
 
-def write_diagnostics(path: str, loaded: LoadedConfig) -> None:
-    text = "".join(f"{log.diagnostic_line(diagnostic)}\n" for diagnostic in loaded.diagnostics)
-    try:
-        with append_text(path) as stream:
-            stream.write(text)
-    except OSError as error:
-        log.warning(f"Unable to write {path}: {error.strerror}")
+class OutputFiles:
+    """A file that cannot be written is a problem, and is written when that is possible again."""
+
+    def __init__(self) -> None:
+        self._condition = Condition()
+
+    @contextlib.contextmanager
+    def flag_file(self, path: str | None) -> Iterator[None]:
+        """Let this file exist during the body: other programs then do not change the configuration."""
+        is_needed = True
+
+        def create(path: str) -> None:
+            os.close(open_for_writing(path, os.O_CREAT, 0o644))
+            if not is_needed:  # a retry only shows that it works again
+                os.unlink(path)
+
+        if path is None:
+            yield
+            return
+        self._condition.do(partial(create, path), unwritten(path))
+        try:
+            yield
+        finally:
+            is_needed = False
+            with contextlib.suppress(OSError):
+                os.unlink(path)
+
+    def write_diagnostics(self, path: str, loaded: LoadedConfig) -> None:
+        text = "".join(f"{log.diagnostic_line(diagnostic)}\n" for diagnostic in loaded.diagnostics)
+        self._condition.do(partial(_append, path, text), unwritten(path), f"Unable to write {path}")
+
+    def on_configured(self, config: Config) -> None:
+        """Write the configuration as it was understood to `config_save_dir`, with the time in the name."""
+        defs = config.global_defs
+        self._condition.retain(
+            filter(None, (defs.config_save_dir, defs.reload_check_config, defs.reload_file))
+        )
+        if (directory := defs.config_save_dir) is not None:
+            save = partial(_save_copy, directory, write(config).encode("utf-8", "backslashreplace"))
+            text = f"Unable to save a copy of the configuration in {directory}"
+            self._condition.do(save, unwritten(directory), text)
 
 
-def write_config_copy(config: Config) -> None:
-    """Write the configuration as it was understood to `config_save_dir`, with the time in the name."""
-    directory = config.global_defs.config_save_dir
-    if directory is None:
-        return
-    try:
-        os.makedirs(directory, mode=0o700, exist_ok=True)
-        path = f"{directory}/keepalived.conf.{time.strftime('%Y%m%d-%H%M%S')}"
-        write_atomic(path, write(config).encode("utf-8", "backslashreplace"))
-    except OSError as error:
-        log.warning(f"Unable to save a copy of the configuration in {directory}: {error.strerror}")
+def _append(path: str, text: str) -> None:
+    with append_text(path) as stream:
+        stream.write(text)
+
+
+def _save_copy(directory: str, content: bytes) -> None:
+    os.makedirs(directory, mode=0o700, exist_ok=True)
+    write_atomic(f"{directory}/keepalived.conf.{time.strftime('%Y%m%d-%H%M%S')}", content)

@@ -7,7 +7,6 @@ no date: then the time counts every day.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import re
@@ -18,10 +17,11 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.problem import Problem
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 
 POLL_INTERVAL: Final = 5.0  # seconds
 FORMAT: Final = re.compile(r"(?:(\d{2}|\d{4})-(\d{1,2})-(\d{1,2})\s+)?(\d{1,2}):(\d{2}):(\d{2})\s*(Z?)")
@@ -68,28 +68,29 @@ class ReloadTimeFile(Component):
         self._clock = clock
         self._path: str | None = None
         self._repeat = False
+        self._error = ""  # why the file names no time
         self._read_version: tuple[int, int] | None = None  # inode and time of change of what was read
         self._polled_at: float | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._condition = Condition()
 
     async def configure(self, config: Config) -> None:
         settings = config.global_defs
         self.set_file(settings.reload_time_file, repeat=settings.reload_repeat)
         if self._path is None:
-            await self._end_task()
-        elif self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="reload time")
+            await self._condition.end()
+        else:
+            remedy = "write a future time to it, or remove it"
+            failure = Problem("reload_time_unusable", "no reload is scheduled", self._path, remedy=remedy)
+            await self._condition.keep(lambda: self._look(failure), failure, every=POLL_INTERVAL, waits=False)
 
     def set_file(self, path: str | None, *, repeat: bool) -> None:
         if path != self._path:
             self._read_version = self.due = self._polled_at = None
         self._path, self._repeat = path, repeat
 
-    async def _run(self) -> None:
-        while True:
-            with log.guard("reload_time_file"):
-                self.poll()
-            await asyncio.sleep(POLL_INTERVAL)
+    async def _look(self, failure: Problem) -> list[Problem]:
+        self.poll()
+        return [replace(failure, evidence=self._error)] if self._error else []
 
     def poll(self) -> None:
         """Read the file if it changed, and reload if its time has come."""
@@ -113,13 +114,15 @@ class ReloadTimeFile(Component):
             if self._read_version == version:
                 return
             text = content_of(path, MAX_FILE_BYTES)[:MAX_TIME_LENGTH].decode("ascii", "replace")
-        except OSError:
+        except OSError as error:
             self._read_version = self.due = None
+            is_unused = isinstance(error, FileNotFoundError) and os.path.isdir(os.path.dirname(path) or ".")
+            self._error = "" if is_unused else str(error.strerror)
             return
-        self._read_version = version
+        self._read_version, self._error = version, ""
         self.due = parse(text, self._reference_time(status.st_mtime))
         if self.due is None:
-            log.warning(f"Reload time {text.strip()} is not valid or has passed - ignoring")
+            self._error = f"Reload time {text.strip()} is not valid or has passed - ignoring"
         else:
             log.info(f"Reload scheduled for {time.ctime(self.due.at)}")
 
@@ -129,10 +132,5 @@ class ReloadTimeFile(Component):
         now = self._clock()
         return now if self._polled_at is None else min(now, max(modified, self._polled_at))
 
-    async def _end_task(self) -> None:
-        if self._task is not None:
-            await cancel_and_wait((self._task,))
-            self._task = None
-
     async def release(self, *, keep_table: bool) -> None:
-        await self._end_task()
+        await self._condition.end()

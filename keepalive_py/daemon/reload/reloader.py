@@ -14,8 +14,9 @@ from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
+from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
-from keepalive_py.daemon.reload.output_files import create_flag_file, write_config_copy, write_diagnostics
+from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
 from keepalive_py.daemon.reload.reload_checks import (
     PendingReload,
@@ -29,6 +30,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import log, log_setup
+from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.systemd import ServiceNotifier
@@ -108,6 +110,9 @@ class Reloader:
         self._flag_file = flag_file
         self._requested = requested
         self._waiting: list[asyncio.Future[None]] = []
+        self._outputs = OutputFiles()
+        self._log_file = Condition()
+        self._left_out = LeftOut(running, self._complete)
         files = running.loaded.instead_of
         if files is not None and not running.loaded.pinned:
             self.rejected = RejectedReload.create(files, running.loaded.why)
@@ -125,10 +130,27 @@ class Reloader:
         balancer.statistics.reloads += self._reloads
 
     async def run(self) -> None:
-        while True:
-            await self._requested.wait()
-            async with self.lock:
-                await self._serve_reload()
+        self._left_out.start()
+        try:
+            while True:
+                await self._requested.wait()
+                async with self.lock:
+                    await self._serve_reload()
+        finally:
+            await self._left_out.close()
+
+    async def _complete(self, before: LoadedConfig, after: LoadedConfig) -> None:
+        """Run the same configuration with scripts or keys that it lacked. Raises KeepaliveError."""
+        async with self.lock:
+            if self.running.loaded is not before or after.config is None:
+                return
+            if why := await self._obstacle(after.config):
+                raise KeepaliveError(why)
+            self.is_reloading = True
+            try:
+                await self.activate(after)
+            finally:
+                self.is_reloading = False
 
     async def _serve_reload(self) -> None:
         self._requested.clear()
@@ -199,13 +221,13 @@ class Reloader:
         else:
             log.log_diagnostics(loaded.diagnostics)
             for remark in loaded.remarks:
-                log.warning(remark)
+                log.event(remark)
             await self._apply(loaded)
 
     async def load(self) -> LoadedConfig:
         """Load the next configuration in a thread, so that probes go on."""
         name = self.running.config.global_defs.reload_file
-        with create_flag_file(None if name is None else name or self._flag_file), loading_config():
+        with self._outputs.flag_file(None if name is None else name or self._flag_file), loading_config():
             return await asyncio.to_thread(self._load)
 
     def _load(self) -> LoadedConfig:
@@ -229,7 +251,7 @@ class Reloader:
         """Return why `loaded` cannot replace the running configuration, or ""."""
         path = self.running.config.global_defs.reload_check_config
         if path is not None and loaded.config is not None and loaded.exit_status_of_test:
-            write_diagnostics(path, loaded)
+            self._outputs.write_diagnostics(path, loaded)
         return rejection_reason(self.options, self.running.loaded, loaded)
 
     async def _obstacle(self, config: Config) -> str:
@@ -250,7 +272,8 @@ class Reloader:
         kind, text = "reload_refused", "Reload refused"
         if pending is not None:
             kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
-        log.logger.error(f"{text}, the running configuration stays: {why}", kind=kind)
+        line = f"{text}, the running configuration stays: {why}"
+        log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
         self.rejected = RejectedReload.create(loaded, why, pending)
         self._systemd.ready(f"{text.lower()}: {why}")
         self._event_log.record(kind, f"{text}: {why}", reason="configuration")
@@ -289,7 +312,8 @@ class Reloader:
         config = loaded.config
         assert config is not None
         self._credentials.replace(loaded.policy)
-        _reopen_log_files()
+        if path := self.options.log_file:
+            self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
         await self.components.prepare(config)
         try:
             if self._balancer is not None:
@@ -306,14 +330,15 @@ class Reloader:
     def _report_running(self) -> None:
         """Say which configuration runs: to the log, to systemd, and in the files that it asks for."""
         config, loaded = self.running.config, self.running.loaded
+        self._left_out.on_configured()
         with log.guard("config_save_dir"):
-            write_config_copy(config)
+            self._outputs.on_configured(config)
         if self.options.dump_config:
             with log.guard("the dump of the configuration"):
                 for line in dump.parent_data(config, {}).splitlines():
                     log.info(line)
         if not config.virtual_servers and not config.vrrp_instances:
-            log.warning("There is no virtual server in the configuration: nothing to do")
+            log.event("There is no virtual server in the configuration: nothing to do")
         instead = f"; generation {loaded.generation}, not the files" if loaded.instead_of else ""
         self._systemd.ready(self.running.summary() + instead)
 
@@ -323,11 +348,11 @@ async def _verify_table(writer: TableWriter) -> bool | None:
     try:
         differences = await writer.differences()
     except (KeepaliveError, OSError) as error:
-        log.warning(f"IPVS table cannot be read back: {error}")
+        log.event(f"IPVS table cannot be read back: {error}")
         return None
     if differences:
         writer.schedule_read()
-        log.warning(f"IPVS table is not as it was written, reading it again: {differences[0]}")
+        log.event(f"IPVS table is not as it was written, reading it again: {differences[0]}")
     return not differences
 
 
@@ -340,10 +365,3 @@ def _log_changes(changes: Sequence[Change]) -> tuple[str, ...]:
     if len(lines) > MAX_LOGGED:
         log.info(f"  and {len(lines) - MAX_LOGGED} more")
     return lines
-
-
-def _reopen_log_files() -> None:
-    try:
-        log_setup.OUTPUTS.reopen()
-    except OSError as error:
-        log.warning(f"Unable to reopen {error.filename}: {error.strerror}")

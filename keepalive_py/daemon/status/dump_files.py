@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from keepalive_py.daemon.options import Options
@@ -19,6 +20,7 @@ from keepalive_py.daemon.status import dump
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.vrrp.component import VrrpComponent
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.as_json import json_document
@@ -47,6 +49,7 @@ class DumpFiles:
         self._balancer = balancer
         self._started_at = started_at
         self._options = options
+        self._condition = Condition()
         self._tasks: set[asyncio.Future[None]] = set()
 
     @property
@@ -63,7 +66,7 @@ class DumpFiles:
         try:
             await write(self)
         except (KeepaliveError, OSError) as error:
-            log.warning(f"The dump of the virtual servers is not written: {error}")
+            log.event(f"The dump of the virtual servers is not written: {error}")
 
     async def wait_written(self) -> None:
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -106,10 +109,18 @@ class DumpFiles:
         return await self._vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
 
     async def _write(self, path: str, render: Callable[[], str]) -> None:
+        content = await asyncio.to_thread(lambda: render().encode("utf-8", "backslashreplace"))
         try:
-            await asyncio.to_thread(lambda: write_atomic(path, render().encode("utf-8", "backslashreplace")))
+            await asyncio.to_thread(write_atomic, path, content)
         except OSError as error:
-            log.warning(f"Can't open dump file {path} ({error.errno}: {error.strerror})")
+            log.event(f"Can't open dump file {path} ({error.errno}: {error.strerror})")
+            self._condition.do(partial(self._write_again, self.paths, path, content), unwritten(path))
+        else:
+            self._condition.clear(path)
+
+    def _write_again(self, paths: object, path: str, content: bytes) -> None:
+        if paths == self.paths:  # otherwise a reload has named other files
+            write_atomic(path, content)
 
     def _parent_data(self) -> str:
         return dump.parent_data(self._running.config, dump.process_status(self._started_at))

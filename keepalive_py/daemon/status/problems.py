@@ -42,8 +42,6 @@ class BalancerProblems(Component):
 
     def _checks_without_result(self) -> Iterator[Problem]:
         what = "a check cannot run, so a failure of the server goes unnoticed"
-        for remark in self._balancer.running.loaded.disabled:
-            yield Problem("check_cannot_run", what, "", remark, "mend the script, and reload")
         if not self._balancer.engine.statistics.unknown:
             return
         for service in self._balancer.services:

@@ -22,10 +22,11 @@ from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
-from keepalive_py.sessions.replication.messages import Settings, Status, Stop
+from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop
 from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import late_imports, log
+from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.system.worker import WorkerProcess
@@ -103,7 +104,8 @@ class SessionReplicator(Component):
     def __init__(self, dataplane: str, state: StateDirectory) -> None:
         self._dataplane = dataplane
         self._is_supported = dataplane in DATAPLANES
-        self._unsupported: list[Problem] = []
+        self._is_configured = False
+        self._condition = Condition()
         self._worker: WorkerProcess | None = None
         self._settings: Settings | None = None
         self._status = Status()
@@ -135,6 +137,8 @@ class SessionReplicator(Component):
     @property
     def stop_obstacle(self) -> str:
         """Why a stop of this node would lose connections, or ""."""
+        if self._is_configured and self._settings is None:
+            return "session replication is configured, but off"
         is_safe = self._settings is None or self._is_copied
         return "" if is_safe else "no other node has copies of all its connections"
 
@@ -142,27 +146,38 @@ class SessionReplicator(Component):
     def _is_copied(self) -> bool:
         return self._status.is_copied and time.monotonic() - self._status_at < MAX_STATUS_AGE
 
+    async def prepare(self, config: Config) -> None:
+        has_block = session_replication_of(config.extensions) is not None
+        self._is_configured = has_block and self._dataplane != "memory"
+
     async def configure(self, config: Config) -> None:
         """Wait at start until this node has the copies that it needs, since virtual addresses are announced
         next."""
         if self._is_supported:
-            async with self._configuring:
-                await self._configure(config)
+            self._config = config
+            async with self._configuring:  # a retry must not be cancelled while it starts the worker
+                await self._condition.pause()
+            await self._condition.keep(self._attempt, OFF)
         elif self._dataplane != "memory":
             what = f"`session_replication` does not work with {self._dataplane}"
             problem = Problem(
                 "not_implemented", what, "", "its sessions are not in conntrack", "remove the block"
             )
-            self._unsupported = [problem] if session_replication_of(config.extensions) else []
-            if self._unsupported:
-                log.warning(f"Problem: {problem}")
+            self._condition.set([problem] if session_replication_of(config.extensions) else [])
 
-    async def _configure(self, config: Config) -> None:
-        self._config = config
-        block = session_replication_of(config.extensions)
-        if block is None:
-            self.published_address = ""
-        settings = None if block is None else await self._find_settings(config, block)
+    async def _attempt(self) -> list[Problem]:
+        async with self._configuring:
+            if self._config is None:
+                return []
+            block = session_replication_of(self._config.extensions)
+            if block is None:
+                self.published_address = ""
+            settings, why = (None, "") if block is None else await self._find_settings(self._config, block)
+            await self._use(block, settings)
+        what = OFF.what if settings is None else "it keeps its previous settings"
+        return [replace(OFF, what=what, evidence=why)] if why else []
+
+    async def _use(self, block: SessionReplication | None, settings: Settings | None) -> None:
         if settings is not None and settings == self._settings:
             return
         self._settings = settings
@@ -175,41 +190,36 @@ class SessionReplicator(Component):
             await self._worker.start()
             await self._wait_for_copies(block.start_timeout)
 
-    async def _find_settings(self, config: Config, block: SessionReplication) -> Settings | None:
+    async def _find_settings(self, config: Config, block: SessionReplication) -> tuple[Settings | None, str]:
+        """Return the settings to run with, and why they are not those of `block`."""
         try:
             own = await asyncio.to_thread(own_address, block)
         except (KeepaliveError, OSError) as error:
-            log.warning(f"Session replication: {error}; keeping the present settings")
-            return self._settings
+            return self._settings, evidence_of(error)
         members = {str(member) for member in block.members}
         self.published_address = "" if members or own is None else str(own)
         if own is None:
-            log.warning("Session replication is off: no member is an address of this node")
-            return None
+            named = ", ".join(sorted(members)) or block.member_network
+            return None, f"no member is an address of this node: {named}"
         if not members and cluster_of(config.extensions) is None:
-            log.warning("Session replication is off: `member_network` needs a `cluster` block")
-            return None
+            return None, "`member_network` needs a `cluster` block"
         if not members:
             if self._settings is None:
                 await asyncio.to_thread(self._cluster.load)
             members = {*self._cluster.addresses, str(own)}
         settings = settings_of(config, block, own, members)
         try:
-            return replace(settings, certificates=await asyncio.to_thread(digest_of_certificates, settings))
+            digest = await asyncio.to_thread(digest_of_certificates, settings)
         except OSError as error:
-            if self._settings is None or not self._settings.certificates:
-                return settings  # the worker reports it, and tries again
-            log.warning(
-                f"Session replication: cannot use the certificates: {error}; keeping the present settings"
-            )
-            return self._settings
+            return self._settings, f"cannot use the certificates: {evidence_of(error)}"
+        return replace(settings, certificates=digest), ""
 
     async def _wait_for_copies(self, timeout: float) -> None:
         try:
             async with asyncio.timeout(timeout):
                 await self._has_copies.wait()
         except TimeoutError:
-            log.warning(f"Session replication: some members sent no copies within {timeout:g} s")
+            log.event(f"Session replication: some members sent no copies within {timeout:g} s")
 
     def _on_start(self) -> None:
         assert self._worker is not None
@@ -238,7 +248,7 @@ class SessionReplicator(Component):
         }
 
     def problems(self) -> Iterable[Problem]:
-        return self._unsupported + [
+        return [
             Problem(
                 "replication_member_lost",
                 "this node has no connection to the member",
@@ -251,8 +261,10 @@ class SessionReplicator(Component):
         ]
 
     async def close(self, *, keep_table: bool) -> None:
-        self.published_address = ""  # the cluster ends later, and must not start the worker again
+        self._config = None  # the cluster ends later, and must not start the worker again
         await cancel_and_wait(self._updates)
+        await self._condition.end()
+        self.published_address = ""
         if self._worker is not None:  # otherwise the rules may be those of another daemon
             await self._stop(keep_rules=keep_table, keep_connections=keep_table)
 
@@ -271,4 +283,4 @@ class SessionReplicator(Component):
                 with contextlib.closing(NamedTable(rules.NAME)) as table:
                     table.remove()
             except (KeepaliveError, OSError) as error:
-                log.warning(f"Session replication: cannot remove the table {rules.NAME}: {error}")
+                log.event(f"Session replication: cannot remove the table {rules.NAME}: {error}")

@@ -16,11 +16,20 @@ from typing import Final
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
+from keepalive_py.problem import Problem
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them
 HEADER: Final = struct.Struct("!BBI")
 TIME: Final = struct.Struct("!d")
+
+
+OFF: Final = Problem(
+    "replication_off",
+    "connections are not copied",
+    "session replication",
+    remedy="mend the cause; it starts by itself",
+)
 
 
 class Kind(enum.IntEnum):

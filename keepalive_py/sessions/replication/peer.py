@@ -122,7 +122,8 @@ class Peer:
                 self.error = getattr(error, "strerror", None) or str(error)
                 if isinstance(error, ssl.SSLError) and not self.is_connected and self.error != logged:
                     logged = self.error
-                    log.warning(
+                    log.condition(
+                        "replication_member_lost",
                         f"Session replication: no TLS with {self.address}: {logged}; check the certificates",
                         peer=self.address,
                     )
@@ -130,7 +131,8 @@ class Peer:
             if self.is_connected:
                 self.is_connected, self.delay = False, None
                 delay, logged = 0.0, ""
-                log.warning(
+                log.condition(
+                    "replication_member_lost",
                     f"Session replication: lost {self.address} ({self.error}); connecting again",
                     peer=self.address,
                 )

@@ -13,6 +13,7 @@ from typing import Final
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
 from keepalive_py.net import Protocol
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     TIME,
@@ -26,6 +27,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import read_messages
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does not close its connection
@@ -61,12 +63,13 @@ class ReplicationServer:
         """Answer another member until it disconnects or is silent."""
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
+        pools = Condition()  # a member connects anew when its settings change
         self._writers.add(writer)
         try:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
                 async for kind, size, body in read_messages(reader):
                     timeout.reschedule(asyncio.get_running_loop().time() + IDLE_TIMEOUT)
-                    if kind == Kind.HELLO and not self._check_hello(member, size, body):
+                    if kind == Kind.HELLO and not self._check_hello(member, size, body, pools):
                         return
                     if kind == Kind.SEND_OURS:
                         addresses = decode_addresses(size, body)
@@ -78,26 +81,29 @@ class ReplicationServer:
         except OSError:  # also TimeoutError
             pass  # our own connection to this member notices it, too
         except (ValueError, KeyError, struct.error) as error:
-            log.warning(
+            log.event(
                 f"Session replication: malformed message from {member} ({error}), disconnected", peer=member
             )
         finally:
+            pools.forget()
             self._writers.discard(writer)
             writer.transport.abort()
             await cancel_and_wait(answers)
 
-    def _check_hello(self, member: str, version: int, pools: bytes) -> bool:
-        """Log how a member differs from this node, and return whether it has the same protocol."""
+    def _check_hello(self, member: str, version: int, pools: bytes, condition: Condition) -> bool:
+        """Report how a member differs from this node, and return whether it has the same protocol."""
         if version != VERSION:
-            log.warning(
-                f"Session replication: {member} has another version of the protocol ({version})", peer=member
-            )
+            text = f"Session replication: {member} has another version of the protocol ({version})"
+            log.frequent_condition("replication_member_lost", text, peer=member)
         elif pools != self._settings.pools:
-            log.warning(
-                f"{member} has other real servers, or another order of them, for services with "
-                "`lb_algo mh`: their connections move when a node leaves",
-                peer=member,
+            what = (
+                "has other real servers, or another order of them, for services with "
+                "`lb_algo mh`: their connections move when a node leaves"
             )
+            problem = Problem(
+                "pools_differ", what, f"member {member}", remedy="give all nodes the same pools"
+            )
+            condition.report(problem, f"{member} {what}", peer=member)
         return version == VERSION
 
     def _answer(self, kind: int, size: int, body: bytes) -> Iterable[bytes]:

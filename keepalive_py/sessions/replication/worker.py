@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 import gc
 import sys
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,17 +16,16 @@ from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_de
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.heartbeat import Heartbeat
-from keepalive_py.sessions.replication.messages import Settings, Status, Stop, join_records
+from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop, join_records
 from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_setting
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import Channel, run_worker
 
 STATUS_INTERVAL: Final = 0.5  # s
-RETRY_INTERVAL: Final = 5.0  # s after an error of the kernel or of a file
 # A node may see one direction of a connection, so its TCP windows cannot be checked.
 BE_LIBERAL: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
 # IPVS passes its connections to conntrack. This stays enabled, because FULLNAT may have come to need it.
@@ -34,61 +34,57 @@ TRACKING: Final = Path("/proc/sys/net/ipv4/vs/conntrack")
 
 async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     """Follow the main process until it ends or sends Stop."""
-    running: asyncio.Task[None] | None = None
+    condition = Condition()
     settings: Settings | None = None
     missed = MissedEnds()
     while isinstance(message := await messages.get(), Settings):
         settings = message
-        if running is not None:
-            await cancel_and_wait([running])
-        running = asyncio.create_task(replicate(channel, settings, missed), name="session replication")
+        await condition.keep(partial(replicate, channel, settings, missed, condition.clear), OFF, waits=False)
         gc.collect()  # the last replicator has cycles, and buffers of megabytes
-    if running is not None:
-        await cancel_and_wait([running])
+    await condition.end()
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
         # IPVS has forgotten them. If one came back, the node would answer with a RST.
         try:
             await delete_connections({address for address, _, _ in settings.services})
         except (KeepaliveError, OSError) as error:
-            log.warning(f"Session replication: cannot delete the connections: {error}")
+            log.event(f"Session replication: cannot delete the connections: {error}")
 
 
-async def replicate(channel: Channel, settings: Settings, missed: MissedEnds) -> None:
-    """Replicate with these settings until the task is cancelled. An error is logged, and tried again."""
-    while True:
-        try:
-            with contextlib.ExitStack() as stack:
-                kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
-                kernel.keep(rules.table(settings))  # which loads conntrack, too
-                write_setting(str(BE_LIBERAL), "1")
-                if is_ipvs_loaded():
-                    write_setting(str(TRACKING), "1")
-                replicator = Replicator(
-                    settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
-                )
-                heartbeat = stack.enter_context(contextlib.closing(Heartbeat()))
-                try:
-                    await replicator.start()
-                    could_ask = False
-                    while True:
-                        if can_ask := not replicator.waits_for_members:
-                            if not could_ask:  # their packets may have come meanwhile
-                                kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
-                            heartbeat.send()
-                        could_ask = can_ask
-                        channel.send(replicator.status())
-                        await asyncio.sleep(STATUS_INTERVAL)
-                        if kernel.repair():
-                            log.warning(
-                                "Session replication: another program has changed its rules; repairing"
-                            )
-                            replicator.start_over()
-                finally:
-                    await replicator.close()
-        except (KeepaliveError, OSError, TimeoutError) as error:
-            log.warn_ratelimited(f"Session replication is off: {error}; trying every {RETRY_INTERVAL:g} s")
-            channel.send(Status(is_complete=True))
-            await asyncio.sleep(RETRY_INTERVAL)
+async def replicate(
+    channel: Channel, settings: Settings, missed: MissedEnds, on_started: Callable[[], None]
+) -> None:
+    """Replicate with these settings until the task is cancelled. Raises KeepaliveError, OSError."""
+    try:
+        with contextlib.ExitStack() as stack:
+            kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
+            kernel.keep(rules.table(settings))  # which loads conntrack, too
+            write_setting(str(BE_LIBERAL), "1")
+            if is_ipvs_loaded():
+                write_setting(str(TRACKING), "1")
+            replicator = Replicator(
+                settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
+            )
+            heartbeat = stack.enter_context(contextlib.closing(Heartbeat()))
+            try:
+                await replicator.start()
+                on_started()
+                could_ask = False
+                while True:
+                    if can_ask := not replicator.waits_for_members:
+                        if not could_ask:  # their packets may have come meanwhile
+                            kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
+                        heartbeat.send()
+                    could_ask = can_ask
+                    channel.send(replicator.status())
+                    await asyncio.sleep(STATUS_INTERVAL)
+                    if kernel.repair():
+                        log.event("Session replication: another program has changed its rules; repairing")
+                        replicator.start_over()
+            finally:
+                await replicator.close()
+    except Exception:
+        channel.send(Status(is_complete=True))  # the start need not wait for copies
+        raise
 
 
 def is_ipvs_loaded() -> bool:

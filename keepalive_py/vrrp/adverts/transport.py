@@ -147,7 +147,9 @@ class Transport:
             except OSError as error:
                 errors.append(f"to {destination}: {error.strerror}")
                 text = f"Cannot send VRRP advert {errors[-1]}"
-                log.warn_ratelimited(text, instance=writer.settings.name, peer=destination)
+                log.frequent_condition(
+                    "vrrp_advert_not_sent", text, instance=writer.settings.name, peer=destination
+                )
         return errors
 
     def read_all(self, *, only_waiting: bool) -> None:

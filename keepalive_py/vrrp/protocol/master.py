@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from keepalive_py.net import Address
+from keepalive_py.vrrp.protocol.rival import Rival
 from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
 
 if TYPE_CHECKING:
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
 
 FIRST_CLAIM_DELAY: Final = 1.0  # s
 MAX_CLAIM_DELAY: Final = 16.0
+CLAIM_ROUND: Final = 2 * MAX_CLAIM_DELAY + 1  # s from one claim of a second master to its next, at most
 
 
 class MasterRole:
@@ -20,6 +22,7 @@ class MasterRole:
 
     def __init__(self, router: VirtualRouter) -> None:
         self.router = router
+        self.rival = Rival()
         self.gratuitous_at = NEVER
         self.missed_at = NEVER
         self._second_burst: int | None = None  # its size, if it comes before the next refresh
@@ -38,6 +41,7 @@ class MasterRole:
         """Remove the addresses. `resign` tells the other nodes about it."""
         self.router.statistics.release_master += 1
         self.gratuitous_at = self.missed_at = NEVER
+        self.rival = Rival()
         self.router.host.remove_state(self.router)
 
     def resign(self) -> None:
@@ -89,6 +93,11 @@ class MasterRole:
             router.become_backup(now, Reason.HIGHER_PRIORITY, f"{source} has accepted the offer")
             router.as_backup.follow(priority, source, interval, now)
             return
+        if priority:
+            evidence = f"{source} goes on advertising with priority {priority}"
+            self.rival.note(evidence, now, settings.advert_interval, 2 * interval + 0.5, is_heard=True)
+        else:
+            self.rival = Rival()
         if settings.owner_ignores_adverts and settings.is_owner:
             return
         if priority == 0:
@@ -140,6 +149,8 @@ class MasterRole:
 
         A better master's advert comes first, and cancels this. Two masters answer each other ever later."""
         settings = self.router.settings
+        evidence = f"{mac} claims {address} again and again, and no advert of it arrives"
+        self.rival.note(evidence, now, settings.advert_interval, CLAIM_ROUND, is_heard=False)
         is_due = self._second_burst is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
         if is_due or not settings.garp_lower_prio_repeat:
             return

@@ -46,6 +46,7 @@ def describe(port: Port, now: float) -> Mapping[str, Any]:
         "faults": dict(router.faults),
         "refused_advert": port.refused or None,
         "foreign_advert": port.stranger or None,
+        "second_master": router.as_master.rival.evidence(now) or None,
         "send_errors": port.send_errors if router.state is RouterState.MASTER else [],
         "statistics": {name: getattr(router.statistics, name) for name in Statistics.__slots__},
     }

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.vrrp.tracking import ProcessTracker
-from keepalive_py.system import log
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
 
 __all__ = ["ProcessTrackers", "count_processes"]
 
@@ -67,29 +68,26 @@ class ProcessTrackers:
         self._trackers: Mapping[str, ProcessTracker] = {}
         self._values: dict[str, int] = {}
         self._pending: dict[str, tuple[int, float]] = {}  # a new value, and when it counts
-        self._task: asyncio.Task[None] | None = None
+        self._condition = Condition()
 
     def configure(
         self, trackers: Mapping[str, ProcessTracker], inherited: Mapping[str, int | None] | None = None
     ) -> None:
         """Watch these processes and no others. `inherited`: the values of the previous program."""
         self._values.update((name, value) for name, value in (inherited or {}).items() if value is not None)
-        self._trackers = trackers
+        had_trackers, self._trackers = bool(self._trackers), trackers
         self._values = {name: value for name, value in self._values.items() if name in trackers}
-        if trackers and self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="vrrp_track_process")
-        elif not trackers and self._task is not None:
-            self._task.cancel()
-            self._task = None
+        if not trackers:
+            self._condition.cancel()
+        elif not had_trackers:
+            what = "cannot read /proc, so the tracked state stays"
+            failure = Problem(
+                "tracker_unknown", what, "vrrp_track_process", remedy="let the daemon read /proc"
+            )
+            self._condition.start(self._look, failure, every=INTERVAL)
 
-    async def _run(self) -> None:
-        while True:
-            with log.guard("vrrp_track_process"):
-                try:
-                    self._evaluate(await asyncio.to_thread(self._read), asyncio.get_running_loop().time())
-                except OSError as error:
-                    log.warn_ratelimited(f"Cannot read /proc: {error.strerror}; keeping the tracked state")
-            await asyncio.sleep(INTERVAL)
+    async def _look(self) -> None:
+        self._evaluate(await asyncio.to_thread(self._read), asyncio.get_running_loop().time())
 
     def _evaluate(self, processes: list[tuple[str, list[str]]], now: float) -> None:
         for name, tracker in self._trackers.items():

@@ -9,7 +9,9 @@ from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.probing.children import Launcher, Outcome, Started
 from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 __all__ = ["ScriptTrackers"]
 
@@ -29,6 +31,7 @@ class ScriptRun:
         self._has_result = False
         self._streak = 0
         self._status = 0
+        self._condition = Condition()
         self._child: Started | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -57,6 +60,7 @@ class ScriptRun:
             self._on_exit(error)
 
     def stop(self) -> None:
+        self._condition.forget()
         if self._timer is not None:
             self._timer.cancel()
         if self._child is not None:
@@ -65,10 +69,17 @@ class ScriptRun:
 
     def _on_exit(self, outcome: Outcome) -> None:
         self._child = None
+        if isinstance(outcome, Exit):
+            self._condition.clear()
+        else:
+            name, command = self.script.name, self.script.script and self.script.script.command
+            evidence, remedy = f"{command}: {outcome}", "mend the script, or this node"
+            self._condition.report(
+                Problem("tracker_unknown", "the script cannot run", f"vrrp_script {name}", evidence, remedy),
+                f"VRRP_Script({name}) did not run: {outcome}",
+            )
         if isinstance(outcome, LocalProbeError):
-            # The script did not run: this says nothing about what it tests.
-            log.warn_ratelimited(f"VRRP_Script({self.script.name}) did not run: {outcome}")
-            return
+            return  # the script did not run: this says nothing about what it tests
         if isinstance(outcome, Exit) and not outcome.timed_out and outcome.status not in (None, self._status):
             self._status = outcome.status or 0
             log.info(f"Script `{self.script.name}` now returning {outcome.status}")

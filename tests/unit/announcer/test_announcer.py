@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.announcer import routing_monitor
 from keepalive_py.announcer.drains import COUNTER_INTERVAL
 from keepalive_py.announcer.routing import bird
 from keepalive_py.announcer.routing.client import Exports, RoutingDaemonError, Session
@@ -140,7 +139,7 @@ async def test_an_internal_error_does_not_end_the_polling(
     assert announcer(lb).routing.sessions["up1"].established
 
 
-async def test_changing_errors_of_a_routing_daemon_are_logged_a_few_times(
+async def test_changing_errors_of_a_routing_daemon_are_logged_once(
     mock_daemon: StartDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     questions = 0
@@ -160,7 +159,7 @@ async def test_changing_errors_of_a_routing_daemon_are_logged_a_few_times(
     lb = await mock_daemon(config)
     await lb.advance(60)
     assert questions > 100
-    assert 0 < sum("garbage" in line for line in said) <= routing_monitor.MAX_LOGGED_PROBLEMS
+    assert sum("garbage" in line for line in said) == 1
 
 
 async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(

@@ -13,13 +13,12 @@ from keepalive_py.control.http.unix_socket import ControlSocket
 
 
 @pytest.fixture
-async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
-    warnings: list[str] = []
+async def rig(tmp_path: Path, said) -> AsyncIterator[Rig]:
     mistakes: list[tuple[str, Exception]] = []
     host = FakeHost()
     control = ControlSocket(
-        AsyncMock(return_value=host), warnings.append, lambda where, error: mistakes.append((where, error))
+        AsyncMock(return_value=host), lambda where, error: mistakes.append((where, error))
     )
     control.open(str(tmp_path / "dir" / "control.sock"))
-    yield Rig(control, host, warnings, mistakes)
+    yield Rig(control, host, said, mistakes)
     await control.close()

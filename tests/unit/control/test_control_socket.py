@@ -40,23 +40,23 @@ async def test_it_goes_with_the_daemon(rig: Rig) -> None:
     assert not await asyncio.to_thread(os.path.lexists, rig.path)
 
 
-async def test_what_a_dead_daemon_left_is_replaced(tmp_path: Path) -> None:
+async def test_what_a_dead_daemon_left_is_replaced(tmp_path: Path, said) -> None:
     path = tmp_path / "control.sock"
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
-    warnings: list[str] = []
-    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None)
     control.open(str(path))
     try:
         assert await asyncio.to_thread(Client(str(path)).get, "/v1/status") == {"version": "1"}
-        assert warnings == []
+        assert said == []
     finally:
         await control.close()
 
 
-async def test_a_start_that_failed_is_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_start_that_failed_is_tried_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, said, short_back_off
+) -> None:
     """Without descriptors nothing can be imported; who waits is served when there are some again."""
-    monkeypatch.setattr("keepalive_py.control.http.unix_socket.RETRY_INTERVAL", 0.05)
     attempts = 0
 
     async def import_server() -> None:
@@ -66,12 +66,12 @@ async def test_a_start_that_failed_is_tried_again(tmp_path: Path, monkeypatch: p
             raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr("keepalive_py.control.http.unix_socket.load_server", import_server)
-    path, warnings = str(tmp_path / "control.sock"), list[str]()
-    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
+    path = str(tmp_path / "control.sock")
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None)
     control.open(path)
     try:
         assert await asyncio.to_thread(Client(path).get, "/v1/status") == {"version": "1"}
-        assert warnings == ["Cannot serve the control socket: Too many open files; retrying in 0.05 s"] * 2
+        assert said == ["Cannot serve the control socket: Too many open files; retrying"]
     finally:
         await control.close()
 
@@ -89,36 +89,31 @@ async def test_one_that_somebody_took_away_is_made_anew(rig: Rig) -> None:
     assert await asyncio.to_thread(client.get, "/v1/status") == {"version": "1"}
 
 
-async def test_a_living_daemons_stays(rig: Rig) -> None:
+async def test_a_living_daemons_stays(rig: Rig, said) -> None:
     """The second one goes on without, and does not take it away when it ends."""
-    warnings: list[str] = []
-    second = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
+    second = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None)
     second.open(rig.path)
     await second.close()
-    assert warnings == [
-        f"Cannot create control socket {rig.path}: another daemon uses it; continuing without it"
-    ]
+    assert said == [f"Cannot create control socket {rig.path}: another daemon uses it"]
     assert await asyncio.to_thread(Client(rig.path).get, "/v1/status") == {"version": "1"}
 
 
-async def test_a_file_in_its_place_stays(tmp_path: Path) -> None:
+async def test_a_file_in_its_place_stays(tmp_path: Path, said) -> None:
     path = tmp_path / "control.sock"
     path.write_text("precious")
-    warnings: list[str] = []
-    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None)
     control.open(str(path))
     await control.close()
-    assert len(warnings) == 1
+    assert len(said) == 1
     assert path.read_text() == "precious"
 
 
-async def test_a_path_that_is_too_long_is_a_warning(tmp_path: Path) -> None:
-    warnings: list[str] = []
-    control = ControlSocket(AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None)
+async def test_a_path_that_is_too_long_is_a_warning(tmp_path: Path, said) -> None:
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None)
     control.open(str(tmp_path / ("x" * 200)))
     await control.close()
-    assert len(warnings) == 1
-    assert "Cannot create" in warnings[0]
+    assert len(said) == 1
+    assert "Cannot create" in said[0]
 
 
 def test_nobody_there(tmp_path: Path) -> None:
@@ -179,14 +174,11 @@ def as_nobody(action: Callable[[], object]) -> object:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be another user")
-async def test_members_of_the_group_can_only_read() -> None:
-    warnings: list[str] = []
+async def test_members_of_the_group_can_only_read(said) -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)
         path = f"{directory}/run/control.sock"
-        control = ControlSocket(
-            AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None, "nogroup"
-        )
+        control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None, "nogroup")
         control.open(path)
         client = Client(path)
         try:
@@ -197,7 +189,7 @@ async def test_members_of_the_group_can_only_read() -> None:
             assert refusal.value.status == 403
         finally:
             await control.close()
-    assert warnings == []
+    assert said == []
 
 
 def test_a_refusal_may_come_before_the_body_was_sent(tmp_path: Path) -> None:
@@ -218,11 +210,8 @@ def test_a_refusal_may_come_before_the_body_was_sent(tmp_path: Path) -> None:
         server.result()
 
 
-async def test_an_unknown_group_is_a_warning(tmp_path: Path) -> None:
-    warnings: list[str] = []
-    control = ControlSocket(
-        AsyncMock(return_value=FakeHost()), warnings.append, lambda *_: None, "no-such-group"
-    )
+async def test_an_unknown_group_is_a_warning(tmp_path: Path, said) -> None:
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), lambda *_: None, "no-such-group")
     control.open(str(tmp_path / "control.sock"))
     await control.close()
-    assert [line.rpartition(": ")[2] for line in warnings] == ["there is no such group"]
+    assert [line.rpartition(": ")[2] for line in said] == ["there is no such group"]

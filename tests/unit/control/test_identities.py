@@ -103,13 +103,13 @@ async def listeners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
     def complain(where: str, error: Exception) -> None:
         made.mistakes.append(f"{where}: {error!r}")
 
-    control = ControlSocket(AsyncMock(return_value=FakeHost()), made.mistakes.append, complain)
+    control = ControlSocket(AsyncMock(return_value=FakeHost()), complain)
     control.open(str(tmp_path / "control.sock"))
     proxy = Proxy(str(tmp_path / "control.sock"))
     proxy.sessions.add(PAGE)
     dashboard = await proxy.listen()
     made.proxy = dashboard.port
-    remote = TcpListener(FakeHost(), lambda text: None, complain)
+    remote = TcpListener(FakeHost(), complain)
     made.api = free_port()
     await remote.configure(
         ControlApi(listen=Endpoint(parse_address("127.0.0.1"), made.api), tokens=str(tokens))

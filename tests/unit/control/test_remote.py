@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from control_rig import Answer, FakeHost, parsed, rest_of
+from until import until
 
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.control.http import connection_limits
@@ -53,17 +54,14 @@ class Away:
 
 
 @pytest.fixture
-async def away(tmp_path: Path) -> AsyncIterator[Away]:
+async def away(tmp_path: Path, said) -> AsyncIterator[Away]:
     tokens = tmp_path / "tokens"
     tokens.write_text(f"grafana read-only {READER}\nalice operator {OPERATOR}\n")
     tokens.chmod(0o600)
-    warnings: list[str] = []
     block = ControlApi(listen=Endpoint(parse_address("127.0.0.1"), free_port()), tokens=str(tokens))
-    remote = TcpListener(
-        FakeHost(), warnings.append, lambda where, error: warnings.append(f"{where}: {error}")
-    )
+    remote = TcpListener(FakeHost(), lambda where, error: said.append(f"{where}: {error}"))
     await remote.configure(block)
-    yield Away(remote, block, warnings)
+    yield Away(remote, block, said)
     await remote.close()
 
 
@@ -109,11 +107,10 @@ async def test_a_mistake_at_a_reload_locks_nobody_out(away: Away) -> None:
 async def test_a_mistake_is_a_problem_until_it_is_corrected(away):
     os.chmod(away.block.tokens, 0o644)
     await away.remote.configure(away.block)
-    assert away.remote.problem.kind == "control_not_served"
-    assert "other users may access it" in away.remote.problem.evidence
+    assert away.remote.condition.problems[0].kind == "control_not_served"
+    assert "other users may access it" in away.remote.condition.problems[0].evidence
     os.chmod(away.block.tokens, 0o600)
-    await away.remote.configure(away.block)
-    assert away.remote.problem is None
+    await until(lambda: not away.remote.condition.problems)
 
 
 async def test_a_missing_certificate_is_named(away: Away, tmp_path: Path) -> None:

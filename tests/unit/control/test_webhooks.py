@@ -13,7 +13,6 @@ from until import until
 
 from keepalive_py.config.blocks.control import Webhook
 from keepalive_py.config.secret import Secret
-from keepalive_py.control import webhooks
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.webhooks import Webhooks
 
@@ -58,10 +57,10 @@ async def receiver() -> AsyncIterator[Receiver]:
 
 
 class Rig:
-    def __init__(self) -> None:
+    def __init__(self, said) -> None:
         self.journal = EventLog()
-        self.warnings: list[str] = []
-        self.hooks = Webhooks(self.warnings.append)
+        self.warnings = said
+        self.hooks = Webhooks()
 
     async def follow(self, url: str, headers: tuple[str, ...] = (), **fields: Any) -> None:
         secret = {"url": Secret(url), "headers": tuple(map(Secret, headers))}
@@ -74,10 +73,8 @@ class Rig:
 
 
 @pytest.fixture
-async def rig(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Rig]:
-    monkeypatch.setattr(webhooks, "MIN_BACKOFF", 0.02)
-    monkeypatch.setattr(webhooks, "MAX_BACKOFF", 0.1)
-    rig = Rig()
+async def rig(said, short_back_off) -> AsyncIterator[Rig]:
+    rig = Rig(said)
     yield rig
     await rig.hooks.close(0.0)
 
@@ -124,7 +121,7 @@ async def test_a_receiver_that_is_down_comes_back(rig: Rig, receiver: Any) -> No
     await until(lambda: receiver.texts == ["told"])
     await until(lambda: rig.state["sent"] == 1)
     assert len([line for line in rig.warnings if "delivery failed: HTTP status 503" in line]) == 1
-    assert rig.warnings[-1] == "Webhook chat: delivery works again"
+    assert not rig.hooks.hooks["chat"].condition.problems
 
 
 async def test_nobody_there(rig: Rig) -> None:

@@ -150,7 +150,6 @@ async def api(start: Start, tmp_path: Path) -> AsyncIterator[Api]:
     backend = ControlBackend(SnapshotContext(rig.balancer, rig.components), configurations, {}, 0)
     control = ControlSocket(
         AsyncMock(return_value=backend),
-        mistakes.append,
         lambda where, error: mistakes.append(f"{where}: {error!r}"),
     )
     control.open(str(tmp_path / "control.sock"))

@@ -56,7 +56,7 @@ async def main():
     engine = daemon.balancer.engine
     mistakes = []
     complain = lambda where, error: mistakes.append(f"{where}: {error!r}")
-    control = ControlSocket(AsyncMock(return_value=daemon.backend), mistakes.append, complain)
+    control = ControlSocket(AsyncMock(return_value=daemon.backend), complain)
     await load_server()
     control.open(sys.argv[2])
     await asyncio.sleep(1)

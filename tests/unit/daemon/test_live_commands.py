@@ -38,7 +38,7 @@ async def rig(start: Start) -> Rig:
 @pytest.fixture
 async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> AsyncIterator[Ask]:
     """Runs a command; its exit status, and all that it says."""
-    control = ControlSocket(AsyncMock(return_value=rig.runtime.backend), log.warning, log.internal_error)
+    control = ControlSocket(AsyncMock(return_value=rig.runtime.backend), log.internal_error)
     path = str(tmp_path / "control.sock")
     control.open(path)
     # Commands that wait for the daemon must leave it threads.

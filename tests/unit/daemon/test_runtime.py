@@ -11,7 +11,7 @@ from daemon_rig import Start, config_of, virtual_server
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.output_files import write_config_copy
+from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.reload_checks import rejection_reason
 from keepalive_py.daemon.reload.running_config import RunningConfig
 
@@ -117,7 +117,7 @@ async def test_a_mistake_of_ours_in_a_reload_is_no_success(
 def test_a_copy_of_what_was_understood(tmp_path: Path) -> None:
     where = tmp_path / "saved"
     config = config_of(f"global_defs {{\n config_save_dir {where}\n}}\n{GOOD}")
-    write_config_copy(config)
+    OutputFiles().on_configured(config)
     (copy,) = where.iterdir()
     assert copy.name.startswith("keepalived.conf.2")
     assert (where.stat().st_mode & 0o777, copy.stat().st_mode & 0o777) == (0o700, 0o600)

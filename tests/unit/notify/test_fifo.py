@@ -15,11 +15,6 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files away")
 
 
 @pytest.fixture
-def said() -> list[str]:
-    return []
-
-
-@pytest.fixture
 def path(tmp_path: Path) -> str:
     return str(tmp_path / "fifo")
 
@@ -28,8 +23,8 @@ def reader(path: str) -> int:
     return os.open(path, os.O_RDONLY | os.O_NONBLOCK)
 
 
-def test_lines_reach_a_reader(path: str, said: list[str]) -> None:
-    fifo = Fifo(path, None, said.append)
+def test_lines_reach_a_reader(path: str) -> None:
+    fifo = Fifo(path, None)
     descriptor = reader(path)
     fifo.write("VS [10.0.0.1]:tcp:80 UP\n")
     fifo.write("RS [10.0.0.2]:tcp:80 [10.0.0.1]:tcp:80 DOWN\n")
@@ -38,12 +33,10 @@ def test_lines_reach_a_reader(path: str, said: list[str]) -> None:
     )
 
 
-def test_a_fifo_that_we_made_has_mode_0644_less_the_umask_and_goes_at_the_end(
-    path: str, said: list[str]
-) -> None:
+def test_a_fifo_that_we_made_has_mode_0644_less_the_umask_and_goes_at_the_end(path: str) -> None:
     before = os.umask(0o177)
     try:
-        fifo = Fifo(path, None, said.append)
+        fifo = Fifo(path, None)
     finally:
         os.umask(before)
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
@@ -51,8 +44,8 @@ def test_a_fifo_that_we_made_has_mode_0644_less_the_umask_and_goes_at_the_end(
     assert not os.path.exists(path)
 
 
-def test_one_that_took_the_place_of_ours_stays(path: str, said: list[str]) -> None:
-    fifo = Fifo(path, None, said.append)
+def test_one_that_took_the_place_of_ours_stays(path: str) -> None:
+    fifo = Fifo(path, None)
     assert fifo.is_present()
     os.unlink(path)
     os.mkfifo(path, 0o600)
@@ -61,55 +54,54 @@ def test_one_that_took_the_place_of_ours_stays(path: str, said: list[str]) -> No
     assert os.path.exists(path)
 
 
-def test_a_fifo_that_was_there_stays(path: str, said: list[str]) -> None:
+def test_a_fifo_that_was_there_stays(path: str) -> None:
     os.mkfifo(path, 0o600)
-    Fifo(path, None, said.append).close()
+    Fifo(path, None).close()
     assert os.path.exists(path)
 
 
 @needs_root
-def test_it_is_given_to_the_configured_user(path: str, said: list[str]) -> None:
-    Fifo(path, Account(65534, 1), said.append)
+def test_it_is_given_to_the_configured_user(path: str) -> None:
+    Fifo(path, Account(65534, 1))
     assert (os.stat(path).st_uid, os.stat(path).st_gid) == (65534, 1)
 
 
 @needs_root
-def test_a_fifo_of_another_user_is_not_used(path: str, said: list[str]) -> None:
+def test_a_fifo_of_another_user_is_not_used(path: str) -> None:
     os.mkfifo(path, 0o600)
     os.chown(path, 1234, 1234)
     with pytest.raises(FifoError, match="another user"):
-        Fifo(path, Account(65534, 1), said.append)
-    Fifo(path, Account(1234, 1), said.append).close()
+        Fifo(path, Account(65534, 1))
+    Fifo(path, Account(1234, 1)).close()
     assert os.path.exists(path)
 
 
-def test_other_kinds_of_file_are_not_touched(path: str, said: list[str]) -> None:
+def test_other_kinds_of_file_are_not_touched(path: str) -> None:
     Path(path).write_text("precious")
     with pytest.raises(FifoError, match="not a FIFO"):
-        Fifo(path, None, said.append)
+        Fifo(path, None)
     assert Path(path).read_text() == "precious"
 
 
-def test_a_symlink_to_a_fifo_is_not_used(path: str, said: list[str]) -> None:
+def test_a_symlink_to_a_fifo_is_not_used(path: str) -> None:
     os.mkfifo(path + ".real")
     os.symlink(path + ".real", path)
     with pytest.raises(FifoError):
-        Fifo(path, None, said.append)
+        Fifo(path, None)
 
 
-def test_a_directory_that_does_not_exist(said: list[str]) -> None:
+def test_a_directory_that_does_not_exist() -> None:
     with pytest.raises(FifoError, match="Unable to create"):
-        Fifo("/nonexistent/fifo", None, said.append)
+        Fifo("/nonexistent/fifo", None)
 
 
-def test_without_a_reader_lines_are_lost_and_logged_once(path: str, said: list[str]) -> None:
-    fifo = Fifo(path, None, said.append)
+def test_without_a_reader_lines_are_refused(path: str) -> None:
+    fifo = Fifo(path, None)
     line = "x" * 99 + "\n"
-    for _ in range(3000):  # more than a pipe holds
-        fifo.write(line)
-    assert fifo.lost > 0
-    assert len(said) == 1
+    with pytest.raises(FifoError, match="is full"):  # noqa: PT012
+        for _ in range(3000):  # more than a pipe holds
+            fifo.write(line)
     got = os.read(reader(path), 1 << 20)
     assert got == line.encode() * (len(got) // 100)  # never half a line
     fifo.write(line)
-    assert not fifo.is_full
+    assert fifo.has_unread()

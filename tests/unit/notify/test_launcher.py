@@ -13,6 +13,7 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
+from keepalive_py.notify.script_failures import ScriptFailures
 from keepalive_py.notify.scripts import LaunchFailed, NotifyScripts
 from keepalive_py.notify.security import ScriptPolicy, daemon_account
 from keepalive_py.probing import Engine
@@ -39,9 +40,10 @@ def _preload(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_preload", "engine")
-async def test_a_script_runs_in_its_own_group_with_nothing_of_ours(tmp_path: Path, engine: Engine) -> None:
-    said: list[str] = []
-    runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch, said.append)
+async def test_a_script_runs_in_its_own_group_with_nothing_of_ours(
+    tmp_path: Path, engine: Engine, said
+) -> None:
+    runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch)
     trace = tmp_path / "trace"
     group = "$(ps -o pgid= -p $$ | tr -d ' ')"
     runner.run(shell(f'echo "$$ {group} $(readlink /proc/$$/fd/0) ${{LD_PRELOAD-unset}}" > {trace}'))
@@ -53,7 +55,7 @@ async def test_a_script_runs_in_its_own_group_with_nothing_of_ours(tmp_path: Pat
 
 
 async def test_a_script_that_does_not_end_is_ended(engine: Engine, tmp_path: Path) -> None:
-    runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch, lambda text: None)
+    runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch)
     runner.run(shell("exec sleep 1000"))
     await runner.finish(0.0)
     assert runner.running == {}
@@ -80,9 +82,11 @@ async def test_a_script_that_cannot_start_says_why(engine: Engine) -> None:
 async def test_the_result_of_a_boundary_script_is_logged(engine: Engine, text: str, said: str) -> None:
     """Its time runs although nothing else makes the engine turn."""
     with structlog.testing.capture_logs() as logged:
-        await run_boundary_script(engine, "startup", shell(text), 0.2 if "sleep" in text else 30.0)
-    assert [entry["event"] for entry in logged] == ["Running startup script script", said]
+        await run_boundary_script(
+            engine, "startup", shell(text), 0.2 if "sleep" in text else 30.0, ScriptFailures()
+        )
+    assert [entry["event"] for entry in logged[:2]] == ["Running startup script script", said]
 
 
 async def test_a_boundary_script_that_is_not_configured_is_nothing(engine: Engine) -> None:
-    await run_boundary_script(engine, "startup", None, 1.0)
+    await run_boundary_script(engine, "startup", None, 1.0, ScriptFailures())

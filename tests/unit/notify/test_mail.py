@@ -9,6 +9,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
+from until import until
 
 from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.net import Endpoint
@@ -61,11 +62,6 @@ async def server() -> AsyncIterator[SmtpServer]:
     listener.close()
 
 
-@pytest.fixture
-def said() -> list[str]:
-    return []
-
-
 def settings(server: SmtpServer) -> MailSettings:
     return MailSettings(
         to=("a@example.org", "b@example.org"),
@@ -77,7 +73,7 @@ def settings(server: SmtpServer) -> MailSettings:
 
 
 async def test_the_dialogue_and_the_headers_are_keepalived_s(server: SmtpServer, said: list[str]) -> None:
-    mailer = Mailer(settings(server), said.append)
+    mailer = Mailer(settings(server))
     mailer.send(MESSAGE)
     await mailer.close(10.0)
     assert server.commands == [
@@ -100,7 +96,7 @@ async def test_the_dialogue_and_the_headers_are_keepalived_s(server: SmtpServer,
 
 
 async def test_several_mails_each_have_their_connection(server: SmtpServer, said: list[str]) -> None:
-    mailer = Mailer(settings(server), said.append)
+    mailer = Mailer(settings(server))
     for number in range(3):
         mailer.send(MailMessage(f"subject {number}", "body"))
     await mailer.close(10.0)
@@ -110,27 +106,28 @@ async def test_several_mails_each_have_their_connection(server: SmtpServer, said
 
 async def test_a_temporary_failure_is_tried_again(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"MAIL": [b"451 greylisted\r\n"]}
-    mailer = Mailer(settings(server), said.append, retry_delays=(0.0, 0.0))
+    mailer = Mailer(settings(server), retry_time=0.0)
     mailer.send(MESSAGE)
     await mailer.close(10.0)
     assert len(server.mails) == 1
-    assert said == []
+    assert said == ["Cannot send mail, retrying: the smtp server said: 451 greylisted"]
+    assert not mailer.condition.problems
 
 
 async def test_a_permanent_failure_is_not(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"RCPT": [b"550 no such user\r\n"] * 2}
-    mailer = Mailer(settings(server), said.append, retry_delays=(0.0,))
+    mailer = Mailer(settings(server), retry_time=0.0)
     mailer.send(MESSAGE)
     mailer.send(MailMessage("next", "x"))
     await mailer.close(10.0)
-    assert said == [f"mail '{MESSAGE.subject}' dropped: the smtp server said: 550 no such user"]
+    assert said[1:] == [f"mail '{MESSAGE.subject}' dropped: the smtp server said: 550 no such user"]
     assert len(server.mails) == 1
     assert "Subject: next" in server.mails[0]
 
 
 async def test_replies_of_several_lines(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"HELO": [b"250-mx\r\n250-SIZE\r\n250 HELP\r\n"], "RCPT": [b"251 will forward\r\n"]}
-    mailer = Mailer(settings(server), said.append, retry_delays=())
+    mailer = Mailer(settings(server), retry_time=0.0)
     mailer.send(MESSAGE)
     await mailer.close(10.0)
     assert (len(server.mails), said) == (1, [])
@@ -139,7 +136,7 @@ async def test_replies_of_several_lines(server: SmtpServer, said: list[str]) -> 
 async def test_a_server_is_looked_up_when_there_is_a_mail_for_it(server: SmtpServer, said: list[str]) -> None:
     port = server.endpoint.port
     by_name = replace(settings(server), server=None, server_name="localhost", server_port=port)
-    mailer = Mailer(by_name, said.append)
+    mailer = Mailer(by_name)
     mailer.send(MESSAGE)
     await mailer.close(10.0)
     assert len(server.mails) == 1
@@ -151,10 +148,12 @@ async def test_nobody_listens(said: list[str]) -> None:
     unused.close()
     await unused.wait_closed()
     nowhere = MailSettings(to=("a@b",), server=Endpoint(ip_address("127.0.0.1"), port))
-    mailer = Mailer(nowhere, said.append, retry_delays=(0.0, 0.0))
+    mailer = Mailer(nowhere, retry_time=0.0)
     for _ in range(3):
         mailer.send(MESSAGE)
-    await mailer.close(10.0)
+    await until(lambda: len(mailer.waiting) == 1)
+    assert [each.kind for each in mailer.condition.problems] == ["mail_not_sent"]
+    await mailer.close(0.0)
     assert ["retrying" in line for line in said] == [True, False, False, False]
     assert all("dropped" in line for line in said[1:])
 
@@ -162,7 +161,7 @@ async def test_nobody_listens(said: list[str]) -> None:
 async def test_a_server_that_is_silent_or_talks_without_end(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"": [b"", b"220-" + b"x" * 9000 + b"\r\n"]}
     quick = MailSettings(to=("a@b",), server=server.endpoint, connect_timeout=0.05)
-    mailer = Mailer(quick, said.append, retry_delays=())
+    mailer = Mailer(quick, retry_time=0.0)
     mailer.send(MESSAGE)
     mailer.send(MESSAGE)
     await mailer.close(10.0)
@@ -174,7 +173,7 @@ async def test_the_queue_is_bounded(
     server: SmtpServer, said: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mail, "MAX_QUEUED_MAILS", 3)
-    mailer = Mailer(settings(server), said.append)
+    mailer = Mailer(settings(server))
     for _ in range(10):
         mailer.send(MESSAGE)
     assert (len(mailer.waiting), mailer.dropped, len(said)) == (3, 7, 1)
@@ -183,7 +182,7 @@ async def test_the_queue_is_bounded(
 
 async def test_queued_mails_are_dropped_at_the_end(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"HELO": [b""]}
-    mailer = Mailer(settings(server), said.append)
+    mailer = Mailer(settings(server))
     for _ in range(3):
         mailer.send(MESSAGE)
     await mailer.close(0.05)
@@ -194,7 +193,7 @@ async def test_queued_mails_are_dropped_at_the_end(server: SmtpServer, said: lis
 
 async def test_without_a_server_or_recipients_nothing_is_sent(server: SmtpServer, said: list[str]) -> None:
     for empty in (MailSettings(to=("a@b",)), MailSettings(server=server.endpoint)):
-        mailer = Mailer(empty, said.append)
+        mailer = Mailer(empty)
         mailer.send(MESSAGE)
         assert mailer.task is None
 
@@ -217,9 +216,9 @@ def test_a_reader_shows_text_as_it_was_written(subject: str) -> None:
 @pytest.mark.parametrize(("answer", "mails"), [(b"550 unknown\r\n", 1), (b"450 later\r\n", 2)])
 async def test_a_refused_recipient_does_not_concern_the_others(server, said, answer, mails):
     server.answers["RCPT"] = [answer]
-    mailer = Mailer(settings(server), said.append, (0.0,))
+    mailer = Mailer(settings(server), retry_time=0.0)
     mailer.send(MESSAGE)
     await mailer.close(10.0)
     assert len(server.mails) == mails
     assert server.commands.count("RCPT TO:<b@example.org>") == 1
-    assert ["dropped for a@example.org" in line for line in said] == [True] * (mails == 1)
+    assert ("dropped for a@example.org" in said[0]) == bool(mailer.condition.problems) == (mails == 1)

@@ -33,6 +33,8 @@ LINE = b"RS [192.0.2.1]:tcp:80 [10.0.0.1]:tcp:80 DOWN\n"
 
 
 class Started:
+    failure = ""
+
     def __init__(self, script: Script, ended: Callable[[], None]) -> None:
         self.script, self.ended = script, ended
         self.signals: list[signal.Signals] = []
@@ -44,11 +46,6 @@ class Started:
 
 @pytest.fixture
 def started() -> list[Started]:
-    return []
-
-
-@pytest.fixture
-def said() -> list[str]:
     return []
 
 
@@ -65,7 +62,7 @@ async def notifier(started: list[Started], said: list[str]) -> Notifier:
             raise LookupError(user)
         return Account(os.geteuid(), os.getegid())
 
-    return Notifier(launch, account, said.append, lambda: 0.0)
+    return Notifier(launch, account, lambda: 0.0)
 
 
 def config(**settings: Any) -> Config:

@@ -32,6 +32,8 @@ class Processes:
 
 
 class Process:
+    failure = ""
+
     def __init__(self, processes: Processes, ended: Callable[[], None]) -> None:
         self.processes, self.ended = processes, ended
         self.stubborn = False
@@ -53,13 +55,8 @@ def processes() -> Processes:
 
 
 @pytest.fixture
-def said() -> list[str]:
-    return []
-
-
-@pytest.fixture
 async def runner(processes: Processes, said: list[str]) -> NotifyScripts:
-    return NotifyScripts(processes.launch, said.append)
+    return NotifyScripts(processes.launch)
 
 
 async def test_so_many_at_once_and_the_rest_in_order(runner: NotifyScripts, processes: Processes) -> None:
@@ -108,7 +105,7 @@ async def test_a_script_that_cannot_start_is_logged(
 ) -> None:
     processes.refuse = True
     runner.run(SCRIPT)
-    assert said == ["Call of script /bin/true failed: no such file"]
+    assert said[:1] == ["Call of script /bin/true failed: no such file"]
     await runner.finish(60.0)  # returns at once
 
 

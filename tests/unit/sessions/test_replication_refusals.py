@@ -87,7 +87,7 @@ async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_pat
         members=(ip_address("127.0.0.1"),), certificate=files.certificate, key=files.key
     )
     component, config = SessionReplicator("ipvs", StateDirectory("")), SimpleNamespace(virtual_servers=())
-    first = component._settings = await component._find_settings(config, block)
+    first = component._settings = (await component._find_settings(config, block))[0]
     for name, is_same in (("certificate", True), ("key", False)):
         (tmp_path / getattr(other, name)).replace(getattr(files, name))
-        assert (await component._find_settings(config, block) == first) is is_same
+        assert ((await component._find_settings(config, block))[0] == first) is is_same

@@ -12,11 +12,6 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.system import process
 
 
-@pytest.fixture
-def said() -> list[str]:
-    return []
-
-
 @pytest.mark.parametrize(
     ("options", "settings", "mask"),
     [

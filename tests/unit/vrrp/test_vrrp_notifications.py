@@ -12,6 +12,7 @@ from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.notify.script_failures import ScriptFailures
 from keepalive_py.vrrp.messages import GroupChanged, LowerPriorityReceived, PriorityChanged, StateChanged
 from keepalive_py.vrrp.notifications import Notifications
 
@@ -25,6 +26,7 @@ class Scripts:
         self.started: list[tuple[str, ...]] = []
         self.ends: list[Callable[[], None]] = []
         self.failure = ""
+        self.failures = ScriptFailures()
 
     def start_now(self, script: Script, on_exit: Callable[[], None]) -> Any:
         self.started.append(script.argv)
@@ -54,7 +56,7 @@ def notifier() -> Notifier:
 
 
 def notifications(notifier: Notifier, defs: GlobalDefs | None = None, **instance: Any) -> Notifications:
-    made = Notifications(notifier, lambda text: None)  # type: ignore[arg-type]
+    made = Notifications(notifier)  # type: ignore[arg-type]
     block = VrrpInstance(name="V", virtual_router_id=1, interface="eth0", **instance)
     made.configure(
         Config(

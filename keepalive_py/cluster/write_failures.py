@@ -1,0 +1,24 @@
+"""The condition of a task that writes to etcd for as long as this node follows it."""
+
+from __future__ import annotations
+
+from keepalive_py.cluster.gateway import EtcdError
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+
+
+class WriteFailures(Condition):
+    """It ends with the task: the loss of the connection is a problem of its own."""
+
+    def __enter__(self) -> WriteFailures:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.forget()
+
+    async def wait_after(self, subject: str, error: EtcdError) -> None:
+        """Report the error, and wait until the next attempt is due."""
+        what, remedy = f"cannot write {subject}", "check the health of etcd, and the permissions of the user"
+        problem = Problem("etcd_write_failed", what, "cluster", str(error), remedy)
+        self.report(problem, f"Cluster: {what}: {error}; retrying")
+        await self.back_off()

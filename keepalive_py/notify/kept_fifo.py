@@ -1,0 +1,128 @@
+"""Keep a notify FIFO open and its script running."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Callable
+from typing import Final
+
+from keepalive_py.config.model import NotifyFifo
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.dataclasses import replace
+from keepalive_py.notify.fifo import Fifo, FifoError
+from keepalive_py.notify.scripts import Launch, LaunchFailed, Running
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
+
+READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
+STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
+
+
+class KeptFifo:
+    """`open_fifo` raises FifoError. `objection` returns why a script must not be started again, or "": its
+    file may have changed since the configuration was checked."""
+
+    def __init__(
+        self,
+        settings: NotifyFifo,
+        open_fifo: Callable[[], Fifo],
+        launch: Launch,
+        objection: Callable[[Script], str],
+    ) -> None:
+        self.fifo: Fifo | None = None
+        self.lost = 0  # lines
+        self._path, self._script = settings.path, settings.script
+        self._open_fifo = open_fifo
+        self._launch = launch
+        self._objection = objection
+        self._reader: Running | None = None
+        self._may_be_detached = False  # the script has ended well, and may have left a child that reads
+        self._timer: asyncio.TimerHandle | None = None
+        self._condition = Condition()
+        self.repair(is_vetted=True)
+
+    def write(self, line: str) -> None:
+        if self.fifo is None:
+            self.lost += 1
+            return
+        try:
+            self.fifo.write(line)
+        except FifoError as error:
+            self.lost += 1
+            self._report("fifo_full", "lines are lost", str(error), "start the program that reads it")
+        self._repair_later()
+
+    def _repair_later(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(READ_TIME, self.repair)
+
+    def repair(self, *, is_vetted: bool = False) -> None:
+        """Open what is missing. A FIFO that was removed is created again, since no reader could open it."""
+        if self.fifo is not None and not self.fifo.is_present():
+            self._close_fifo()
+        try:
+            self.fifo = self.fifo or self._open_fifo()
+        except FifoError as error:
+            remedy = "create its directory, or correct the path or the user"
+            self._report("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
+            return
+        self._condition.clear(kind="fifo_unusable")
+        is_read = not self.fifo.has_unread()
+        if is_read:
+            self._condition.clear(kind="fifo_full")
+        if self._script is not None and self._reader is None and not (self._may_be_detached and is_read):
+            if self._may_be_detached:
+                self._report_reader(f"{self._script.command} has ended, and lines stay unread")
+            self._start_reader(self._script, is_vetted=is_vetted)
+        self._condition.retry(self.repair)
+
+    def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
+        """Start the script, with the path of the FIFO as last argument."""
+
+        def on_exit() -> None:
+            if reader is None or reader is not self._reader:
+                return
+            self._reader, self._may_be_detached = None, not reader.failure
+            text = f"notify fifo script of {self._path} terminated"
+            if reader.failure:
+                self._report_reader(f"{text}: {script.command}: {reader.failure}")
+            else:
+                log.frequent_event(text)
+                self._repair_later()
+
+        reader = None
+        try:
+            if not is_vetted and (why := self._objection(script)):
+                raise LaunchFailed(why)
+            reader = self._reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)
+        except LaunchFailed as failure:
+            self._report_reader(f"Call of script {script.command} failed: {failure}")
+        else:
+            for problem in self._condition.problems:
+                if problem.kind == "fifo_script_ended":
+                    self._condition.report(problem, lasts=STABLE_TIME)
+
+    def _report_reader(self, text: str) -> None:
+        remedy = "mend the script; the daemon starts it again"
+        self._report("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
+
+    def _report(self, kind: str, what: str, text: str, remedy: str) -> None:
+        self._condition.report(Problem(kind, what, self._path, text, remedy), text)
+        self._condition.retry(self.repair)
+
+    def _close_fifo(self) -> None:
+        reader, self._reader, self._may_be_detached = self._reader, None, False
+        if reader is not None:
+            reader.kill(signal.SIGTERM)
+        if self.fifo is not None:
+            self.fifo.close()
+            self.fifo = None
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._condition.forget()
+        self._close_fifo()

@@ -1,0 +1,55 @@
+"""Notify scripts that have failed, as one problem for each program.
+
+A failed notification is not repeated, because its news may be out of date by then.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import Final
+
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+
+REPORT_TIME: Final = 600.0  # s for which the failure of a program that exists is a problem
+
+Version = tuple[int, int] | None  # of a file; None: it cannot be executed
+
+
+class ScriptFailures:
+    """A problem ends when the same command succeeds, or the program is mended or no longer configured."""
+
+    def __init__(self) -> None:
+        self._condition = Condition()
+        self._failed: dict[str, tuple[Script, Version]] = {}
+
+    def note(self, script: Script, failure: str) -> None:
+        """Take the result of a run: how it has failed, or ""."""
+        program = script.argv[0]
+        if failure:
+            self._failed[program] = script, (version := _version_of(program))
+            evidence, remedy = f"{script.command}: {failure}", "mend it, and do what it should have done"
+            problem = Problem("script_failed", "the script has failed", program, evidence, remedy)
+            self._condition.report(problem, lasts=None if version is None else REPORT_TIME)
+            self._condition.retry(self._look)
+        elif program in self._failed and self._failed[program][0] == script:
+            self._condition.clear(program)
+
+    def retain(self, scripts: Iterable[Script]) -> None:
+        self._condition.retain(script.argv[0] for script in scripts if script.argv)
+
+    def _look(self) -> None:
+        for problem in self._condition.problems:
+            if _version_of(problem.where) not in (None, self._failed[problem.where][1]):
+                self._condition.clear(problem.where)
+        self._condition.retry(self._look)
+
+
+def _version_of(program: str) -> Version:
+    try:
+        status = os.stat(program)
+    except OSError:
+        return None
+    return (status.st_ino, status.st_ctime_ns) if status.st_mode & 0o111 else None
