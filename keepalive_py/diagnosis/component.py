@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 from itertools import islice
 from typing import Final, TypeVar
@@ -37,9 +38,8 @@ from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
-from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
-from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["Diagnosis", "DiagnosisSource"]
 
@@ -51,6 +51,7 @@ INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and
 PAUSE_FACTOR: Final = 100  # a pause is at least so many times the processor time of the look before it
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
 BATCH_SIZE, MAX_ADDRESSES, MAX_SERVERS = 64, 16, 32
+EARLIER: Final = -1  # the batch of the findings from before a reload
 MAX_NAMED: Final = 3  # servers in the text of a problem
 
 
@@ -74,11 +75,12 @@ class Diagnosis(Component):
         self._dataplane = source.writer.dataplane
         self._node = node
         self._config = Config()
-        self._tasks: list[asyncio.Task[None]] = []
-        self._found: dict[str, list[Problem]] = {}  # by the look that found them
-        self._logged: dict[str, set[tuple[str, str]]] = {}
+        self._settings: list[Problem] = []
+        self._looks: defaultdict[str, Condition] = defaultdict(Condition)  # by subject
+        self._found: defaultdict[str, Condition] = defaultdict(Condition)  # by the look that found them
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
+        self._is_new = True  # the configuration, since they were judged
         self._outage = ""  # why DPVS is known to be dead
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
@@ -93,33 +95,37 @@ class Diagnosis(Component):
     async def configure(self, config: Config) -> None:
         """Know the obstacles before the announcer and VRRP take addresses."""
         await self.close(keep_table=True)
-        self._config, self._inspected, self._next_batch = config, {}, 0
-        settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
-        self._found = {"settings": settings, "connections": self._found.get("connections", [])}
+        # What was found stays until all virtual servers were examined again.
+        self._config, self._next_batch = config, 0
+        self._inspected = {EARLIER: [each for batch in self._inspected.values() for each in batch]}
+        self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
         if not config.virtual_servers or not (is_kernel or self._dataplane.name == "dpvs" or self._missing):
-            self._found.pop("connections")
+            self._inspected = {}
+            for condition in (*self._looks.values(), *self._found.values()):
+                condition.forget()
             self._node.set_fitness(Fitness())
             return
         self._families = blockers.translated_families(config) if is_kernel else set()
-        await self._guarded("forwarding", lambda: self._watch_forwarding(is_new=True))
-        self._repeat("forwarding", self._watch_forwarding, INTERVAL)
+        self._is_new = True
+        await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
         if self._dataplane.name == "dpvs":
-            self._repeat("DPVS", self._watch_dpvs, INTERVAL)
+            await self._repeat("DPVS", self._watch_dpvs, INTERVAL)
         if is_kernel:
-            self._repeat("connections", self._watch_connections, INTERVAL)
-            self._repeat("network", self._inspect, INSPECTION_INTERVAL)
+            await self._repeat("connections", self._watch_connections, INTERVAL)
+            await self._repeat(
+                "network", self._inspect, INSPECTION_INTERVAL, waits=bool(self._inspected[EARLIER])
+            )
 
     async def release(self, *, keep_table: bool) -> None:
         await self.close(keep_table=keep_table)
 
     async def close(self, *, keep_table: bool) -> None:
-        tasks, self._tasks = self._tasks, []
-        await cancel_and_wait(tasks)
+        for look in self._looks.values():
+            await look.pause()
 
-    def problems(self) -> Iterator[Problem]:
-        for problems in self._found.values():
-            yield from problems
+    def problems(self) -> list[Problem]:
+        return self._settings
 
     @property
     def _missing(self) -> str:
@@ -128,31 +134,22 @@ class Diagnosis(Component):
 
     # ------------------------------------------------------------ the looks
 
-    def _repeat(self, subject: str, look: Callable[[], Awaitable[float]], interval: float) -> None:
-        """Run `look`, which returns the processor time that it took, from `interval` seconds on."""
+    async def _repeat(
+        self, subject: str, look: Callable[[], Awaitable[float]], interval: float, *, waits: bool = False
+    ) -> None:
+        """Run `look`, which returns the processor time that it took, from now or from `interval` seconds on.
+        While it fails, what it found before stays."""
+        pause = interval
 
-        async def run() -> None:
-            cost = 0.0
-            while True:
-                await asyncio.sleep(max(interval, PAUSE_FACTOR * cost))
-                cost = await self._guarded(subject, look)
+        async def attempt() -> None:
+            nonlocal pause
+            pause = max(interval, PAUSE_FACTOR * await look())
 
-        self._tasks.append(asyncio.create_task(run(), name=f"diagnosis of {subject}"))
-
-    async def _guarded(self, subject: str, look: Callable[[], Awaitable[float]]) -> float:
-        """Report a look that fails. What it found before stays."""
-        with log.guard(self.name):
-            try:
-                cost = await look()
-            except (KeepaliveError, OSError) as error:
-                what = f"cannot examine the {subject} of this node"
-                self._set_problems(
-                    f"{subject} error", [Problem("diagnosis_failed", what, evidence=str(error))]
-                )
-            else:
-                self._set_problems(f"{subject} error", [])
-                return cost
-        return 0.0
+        failure = Problem("diagnosis_failed", f"cannot examine the {subject} of this node")
+        if waits:
+            await self._looks[subject].keep(attempt, failure, every=lambda: pause)
+        else:
+            self._looks[subject].start(attempt, failure, every=lambda: pause, is_due=False)
 
     async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
         def timed() -> tuple[T, float]:
@@ -163,14 +160,9 @@ class Diagnosis(Component):
             return await asyncio.to_thread(run_in, self._config.global_defs.net_namespace_ipvs, timed)
 
     def _set_problems(self, subject: str, problems: list[Problem]) -> None:
-        self._found[subject] = problems
-        before = self._logged.get(subject, set())
-        self._logged[subject] = {(problem.kind, problem.what) for problem in problems}
-        for problem in problems:
-            if (problem.kind, problem.what) not in before:
-                log.warning(f"Problem: {problem}" + (f"; remedy: {problem.remedy}" if problem.remedy else ""))
+        self._found[subject].set(problems)
 
-    async def _watch_forwarding(self, *, is_new: bool = False) -> float:
+    async def _watch_forwarding(self) -> float:
         """Update the obstacles. This never pauses for longer: the other nodes wait for it."""
         off = frozenset[Family]()
         if self._families:
@@ -185,7 +177,7 @@ class Diagnosis(Component):
         if conditions != Conditions():
             conditions = replace(conditions, programs=(await self._in_thread(local_programs))[0])
         before = self._conditions
-        if conditions == before and not is_new:
+        if conditions == before and not self._is_new:
             return 0.0
         problems, fitness = list[Problem](), Fitness()
         if conditions != Conditions():
@@ -199,7 +191,7 @@ class Diagnosis(Component):
             problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
         if before is not None and before.forwarding_off - off and conditions.refusals:
             self._writer.schedule_read()  # local addresses were refused meanwhile
-        self._conditions = conditions
+        self._conditions, self._is_new = conditions, False
         self._set_problems("forwarding", problems)
         self._node.set_fitness(fitness)
         return 0.0
@@ -218,7 +210,7 @@ class Diagnosis(Component):
             problems.append(
                 Problem("no_dataplane", "DPVS is dead", "", evidence, "start DPVS", Severity.CRITICAL)
             )
-        elif self._found.get("DPVS") and not problems:
+        elif self._found["DPVS"].problems and not problems:
             self._writer.force_repair()  # a new DPVS has an empty table
             await self._writer.wait_synced()
         self._outage = "DPVS is dead" if is_dead else ""
@@ -231,6 +223,8 @@ class Diagnosis(Component):
             lambda: _inspect(config, start, self._dataplane.name)
         )
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
+        if not self._next_batch:
+            self._inspected.pop(EARLIER, None)
         self._set_problems("network", merged(each for batch in self._inspected.values() for each in batch))
         return cost
 

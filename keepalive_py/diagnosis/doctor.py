@@ -7,6 +7,7 @@ import contextlib
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
+from itertools import islice
 from typing import Final
 
 from keepalive_py.config.blocks.toa import Toa
@@ -24,7 +25,14 @@ from keepalive_py.diagnosis import blockers, mtu
 from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.evidence import Evidence, weigh
-from keepalive_py.diagnosis.half_open import HALF_OPEN, MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample
+from keepalive_py.diagnosis.half_open import (
+    HALF_OPEN,
+    MIN_STUCK,
+    SAMPLE_SIZE,
+    UNPROVEN,
+    HalfOpenTracker,
+    read_sample,
+)
 from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
 from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.owners import questions, second_owners
@@ -33,8 +41,8 @@ from keepalive_py.diagnosis.prober import Prober
 from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import Server, Service, services_of
 from keepalive_py.diagnosis.suspects import suspects
-from keepalive_py.diagnosis.trace_checks import Sighting, TraceChecks
-from keepalive_py.diagnosis.watch import watch
+from keepalive_py.diagnosis.trace_checks import Sighting, TraceChecks, closing_servers
+from keepalive_py.diagnosis.watch import Connection, watch
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_tracer import Tracer
@@ -42,6 +50,7 @@ from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.kernel import CONNECTIONS
 from keepalive_py.sessions.model import Session
 
 MAX_PROBED: Final = 128  # real servers of one run
@@ -86,6 +95,7 @@ class Doctor:
         self._table: Table | None = None
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
+        self._earlier: set[object] | None = None  # the connections from before this run; None: too many
 
     def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
         """`only` selects among the addresses of groups; port 0 is any. Raises KeepaliveError, OSError."""
@@ -170,6 +180,9 @@ class Doctor:
         return failed(Step.TABLE, Problem("not_in_table", what, where, evidence, remedy, Severity.CRITICAL))
 
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
+        with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
+            if self._table and _fits_in_sample(self._dataplane):
+                self._earlier = {each[:5] for each in read_sample(self._dataplane)}
         sightings = self._watch(checks, examined)
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
@@ -202,7 +215,8 @@ class Doctor:
                 with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall has it
                     translations = _sessions_of(service, tracked.get(packed, []))
                     report.findings += suspects(checks, service, translations, has_served=bool(served))
-            report.is_seen = bool(served and not self._client) or any(each.is_complete for each in seen)
+            has_new = not self._client and any(self._has_just_completed(each) for each, _ in sessions)
+            report.is_seen = has_new or any(each.is_complete for each in seen)
             is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
             is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
             evidence = Evidence(
@@ -215,6 +229,12 @@ class Doctor:
             if barred and not report.is_seen:  # beside clients that are served, the list does its job
                 report.findings.append(self._barred(service, *next(iter(barred.items()))))
 
+    def _has_just_completed(self, session: Session) -> bool:
+        """An older connection says nothing about the rules and routes of now."""
+        return (
+            self._earlier is not None and session[:5] not in self._earlier and session.state not in UNPROVEN
+        )
+
     def _barred(self, service: Service, client: Address, why: str) -> Finding:
         what, remedy = f"an access list bars the client {client}", "if it is to be served, change the list"
         severity = Severity.CRITICAL if self._client else Severity.WARNING
@@ -224,7 +244,7 @@ class Doctor:
         self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
     ) -> dict[ServiceKey, list[Sighting]]:
         services = list({service.key: service for service, _ in examined[:MAX_WATCHED]}.values())
-        seen: dict[ServiceKey, list[Sighting]] = {}
+        seen: dict[ServiceKey, list[tuple[Connection, Sighting]]] = {}
         note = f"none {f'from {self._client} ' if self._client else ''}has arrived in {self._wait:g} s"
         note += ": connect while the doctor waits (--wait, --client)"
         devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
@@ -235,13 +255,16 @@ class Doctor:
                 drops, keys = rp_filter_drops(), [service.key for service in services]
                 tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
                 for each in watch(tracer, services, self._wait, self._timeout):
-                    seen.setdefault(each.service.key, []).append(TraceChecks(checks, each, drops).judge())
+                    seen.setdefault(each.service.key, []).append(
+                        (each, TraceChecks(checks, each, drops).judge())
+                    )
         except (KeepaliveError, OSError) as error:
             note = f"cannot watch packets: {error}; use tcpdump, and the counters of the firewall"
-        for index, (_, report) in enumerate(examined):
+        for index, (service, report) in enumerate(examined):
             other = f"one run watches {MAX_WATCHED} services: name the service"
             report.findings.append(untested(Step.CLIENT, note if index < MAX_WATCHED else other))
-        return seen
+            report.findings += closing_servers(seen.get(service.key, ()))
+        return {key: [sighting for _, sighting in judged] for key, judged in seen.items()}
 
     def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
         if cut_off := blockers.unforwarded(service, conditions, checks.host.is_local):
@@ -355,12 +378,21 @@ class Doctor:
             own = replace(path.service, servers=(path.server,))
             stuck = [each for each, _ in _sessions_of(own, tracker.stuck)]
             states = [each.state for each, _ in _sessions_of(own, sample)]
-            if finding := path.way_back(prober, stuck, sum(state not in UNPROVEN for state in states)):
+            completed = sum(state not in UNPROVEN for state in states)
+            has_new = any(self._has_just_completed(each) for each, _ in _sessions_of(own, sample))
+            if finding := path.way_back(prober, stuck, completed, has_new=has_new):
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
                 counters = self._counters.get(path.service.table_key)
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
+
+
+def _fits_in_sample(dataplane: str) -> bool:
+    if dataplane != IPVS:
+        return int(read_sysctl(TRACKED_CONNECTIONS) or 0) < SAMPLE_SIZE
+    with (thread_net() / CONNECTIONS).open() as lines:
+        return next(islice(lines, SAMPLE_SIZE, None), None) is None
 
 
 def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:

@@ -46,7 +46,8 @@ class Evidence:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
         if sighting.failure is None or sighting.failure.problem is None:
             return False
-        if sighting.failure.problem.kind == "answers_lost" or not sighting.is_located:
+        kind = sighting.failure.problem.kind  # a client whose data is lost has proven its address
+        if kind == "answers_lost" or not (sighting.is_located or kind == "data_unacknowledged"):
             return self.is_real(sighting.client)
         working = [each for each in self.sightings if each.is_complete]
         is_server_lost = sighting.server is not None and all(
@@ -100,7 +101,7 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
 
 def _is_refuted(finding: Finding, working: Collection[str]) -> bool:
     problem = finding.problem
-    if problem is None or problem.where not in working:
+    if problem is None or finding.is_seen or problem.where not in working:
         return False
     return finding.step in WAY or problem.kind in ("address_missing", "address_hidden")
 

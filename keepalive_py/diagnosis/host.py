@@ -6,7 +6,7 @@ import shlex
 from ipaddress import ip_address
 from typing import Final
 
-from keepalive_py.dataplane.fullnat.sysctl import SETTINGS, dotted
+from keepalive_py.dataplane.fullnat.sysctl import SETTINGS, dotted, read_sysctl
 from keepalive_py.diagnosis.blockers import may_serve_clients
 from keepalive_py.kernel.listeners import LISTENING, Listener, listeners
 from keepalive_py.kernel.namespaces import thread_net
@@ -27,6 +27,16 @@ def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
 
 def local_programs() -> frozenset[Listener]:
     return frozenset(each for kind in LISTENING for each in listeners(kind) if may_serve_clients(each))
+
+
+def full_conntrack() -> tuple[str, str, str, str] | None:
+    """Return kind, text, evidence and remedy if conntrack takes no new connection, which looks like a
+    firewall."""
+    count, limit = (int(read_sysctl(f"net/netfilter/nf_conntrack_{name}") or 0) for name in ("count", "max"))
+    if not limit or count < 0.99 * limit:
+        return None
+    what, remedy = "the conntrack table is full", "raise net.netfilter.nf_conntrack_max"
+    return "conntrack_full", what, f"it has {count} of at most {limit} entries", remedy
 
 
 def rp_filter_drops() -> int:

@@ -11,6 +11,7 @@ from typing import Final
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
+from keepalive_py.diagnosis.host import full_conntrack
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
 from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
@@ -159,7 +160,9 @@ class Path:
         answers = [prober.answer(probe) for probe in self._along]
         if all(answer.kind is Kind.NOT_SENT for answer in answers):
             why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
-            if why == os.strerror(errno.EPERM):
+            if why == os.strerror(errno.EPERM) and (full := full_conntrack()):
+                yield self._failed(Step.FORWARDING, *full)
+            elif why == os.strerror(errno.EPERM):
                 what = f"the firewall of this node drops what it sends by {self.method.value}"
                 remedy = f"accept the packets to {self._address} at the hooks output and postrouting"
                 yield self._failed(Step.SERVER, "firewall_drops", what, f"a probe fails: {why}", remedy)
@@ -279,8 +282,11 @@ class Path:
 
     # ------------------------------------------------------------ the connections of clients
 
-    def way_back(self, prober: Prober, stuck: Sequence[Session], completed: int) -> Finding | None:
-        """Judge by the connections to this server: those stuck half open, and the number of the others."""
+    def way_back(
+        self, prober: Prober, stuck: Sequence[Session], completed: int, *, has_new: bool
+    ) -> Finding | None:
+        """Judge by the connections to this server: those stuck half open, and the number of the others.
+        `has_new`: one of those has begun during this run."""
         direct, outside, vip = (
             prober.answer(self.direct),
             prober.answer(self._from_outside),
@@ -291,9 +297,9 @@ class Path:
         )
         if stuck and len(stuck) >= completed:
             return self._half_open(stuck)
-        if completed or (outside.has_arrived and not is_detour):
+        if has_new or (outside.has_arrived and not is_detour):
             return passed(Step.WAY_BACK, "the answers of the servers come back")
-        if is_detour or (outside.kind is Kind.SILENT and direct.has_arrived):
+        if not completed and (is_detour or (outside.kind is Kind.SILENT and direct.has_arrived)):
             how = "through another router" if is_detour else "not"
             return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
         if self.method is Forwarding.FNAT:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted, forwards_from, link_setting
+from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import Packet
-from keepalive_py.diagnosis.host import rp_filter_drops, sysctl_command
+from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, accepting_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
 from keepalive_py.diagnosis.services import TRANSLATED, Server
@@ -42,6 +43,25 @@ class Sighting(NamedTuple):
     findings: list[Finding]
     failure: Finding | None = None
     is_located: bool = False
+
+
+def closing_servers(judged: Sequence[tuple[Connection, Sighting]]) -> Iterator[Finding]:
+    """Yield the servers that have closed a connection without an answer, and answered no other."""
+    skipped = {sighting.server for each, sighting in judged if transfer.has_data(each.answers)}
+    for connection, sighting in judged:
+        server = sighting.server
+        if server is None or server in skipped or not sighting.is_complete:
+            continue
+        if transfer.is_closed_unanswered(connection.requests, connection.answers):
+            skipped.add(server)
+            what, where = (
+                "the server accepts clients, and closes without an answer",
+                connection.service.name_of(server),
+            )
+            evidence, remedy = f"{connection.client} has sent data", "see the log of the application"
+            yield failed(
+                Step.SERVER, Problem("closed_unanswered", what, where, evidence, remedy), is_seen=True
+            )
 
 
 class TraceChecks:
@@ -106,7 +126,7 @@ class TraceChecks:
             return None
         self._findings += [passed(Step.ROUTE, "a client's packet was sent on"), *self._source()]
         if connection.is_complete:
-            return None
+            return self._stalled()
         answer = next(filter(connection.is_right_answer, connection.answers), None)
         if answer is None:
             return self._astray(connection.answers[0]) if connection.answers else self._unanswered()
@@ -121,6 +141,20 @@ class TraceChecks:
         remedy = f"check the route of `{self._route_command(answer)}`, and the source filters behind it"
         what = "the answers leave this node, but the client does not get them"
         return self._failed(Step.WAY_BACK, "answers_lost", what, self._story(answer), remedy)
+
+    def _stalled(self) -> Finding | None:
+        attempts = self._connection.unacknowledged()
+        if len(attempts) < transfer.MIN_ATTEMPTS or not self._connection.is_overdue:
+            return None
+        trace, self._is_located = attempts[-1], False
+        sender = "client" if trace in self._connection.requests else "server"
+        what = f"the handshake completes, but the data of the {sender} is never acknowledged"
+        evidence = f"the same {trace.first.data} bytes were sent {len(attempts)} times: {self._story(trace)}"
+        remedy = (
+            "the cause is unknown; if only large packets are lost, look for a smaller MTU on the way to "
+            f"{trace.last.target.address}, and let its ICMP errors pass"
+        )
+        return self._failed(Step.MTU, "data_unacknowledged", what, evidence, remedy)
 
     def _source(self) -> Iterator[Finding]:
         source = self._request.last.source.address
@@ -175,6 +209,8 @@ class TraceChecks:
             return finding
         if trace.has_left and (finding := self._misdirected(trace, Change.SNAT)):
             return finding
+        if trace.places[-1:] == ["first_prerouting"] and (full := full_conntrack()):
+            return self._failed(Step.FORWARDING, *full)
         if trace.places[-1:] == ["last_prerouting"]:
             return self._unrouted(trace)
         self._is_located = trace in self._connection.answers  # no probe can tell more about it
@@ -212,6 +248,10 @@ class TraceChecks:
         elif rp_filter_drops() > self._rp_filter_before and self._host.route(target) is not None:
             kind, what = "rp_filter", f"rp_filter drops {packets}: the route to {source} is not on {link}"
             remedy = f"add that route, or: {sysctl_command(family, 'rp_filter', 0, 'all', link)}"
+        elif self._host.route(target, self._arrival(trace)) is not None:
+            step, kind = Step.FORWARDING, "cause_unknown"
+            what = f"{packets} end on this node for an unknown reason"
+            remedy = "the doctor cannot see into IPsec (`ip xfrm policy`), bridges (br_netfilter) and tc"
         else:
             kind = "no_route_to_client" if target == self._client.address else "no_route"
             what = f"this node has no route for {packets}"

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.kernel.codecs.nft_trace import Trace
 from keepalive_py.kernel.nft_tracer import Tracer
@@ -43,6 +44,20 @@ class Connection:
             )
         return any(map(self.is_right_answer, self.answers))
 
+    def unacknowledged(self) -> list[Trace]:
+        """Return the attempts of either side to send the data at which it is held up."""
+        sides = (self.requests, self.answers), (self.answers, self.requests)
+        return max((transfer.unacknowledged(*each) for each in sides), key=len)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether further packets would tell nothing new."""
+        if not self.is_complete or self.unacknowledged():
+            return False
+        has_ended = any(each.first.flags & (FIN | RST) for each in self.answers)
+        is_asked = bool(self.answers) and transfer.has_data(self.requests)
+        return has_ended or not is_asked or transfer.has_data(self.answers)
+
     def is_right_answer(self, trace: Trace) -> bool:
         ends = self.requests[0].first.target, self.client
         return trace.has_left and (trace.last.source, trace.last.target) == ends
@@ -60,7 +75,8 @@ class Connection:
 
 
 def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: float) -> list[Connection]:
-    """Wait up to `wait` seconds for a client of each service, then up to `timeout` for the answers."""
+    """Wait up to `wait` seconds for a client of each service, then up to `timeout` for the answers, and
+    twice as long while data is being repeated."""
     with contextlib.closing(tracer):
         end, seen = time.monotonic() + wait, list[Connection]()
         while tracer.is_complete and (now := time.monotonic()) < end:
@@ -70,7 +86,10 @@ def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: flo
                 end = min(end, now + WINDOW)
         timeout += SYN_REPEAT_MARGIN
         end = time.monotonic() + timeout
-        while tracer.is_complete and time.monotonic() < end and not all(each.is_complete for each in seen):
+        while tracer.is_complete and not all(each.is_settled for each in seen):
+            is_repeating = any(1 < len(each.unacknowledged()) < transfer.MIN_ATTEMPTS for each in seen)
+            if time.monotonic() >= end + timeout * is_repeating:
+                break
             tracer.read(0.1)
             seen = connections(tracer.traces.all, services)[: len(seen)]
         tracer.finish()

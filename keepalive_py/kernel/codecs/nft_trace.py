@@ -128,7 +128,7 @@ def _note_source(family: Family, protocol: Protocol) -> bytes:
 
 
 class Header(NamedTuple):
-    """Ports are 0 for a protocol without them; `flags` and `sequence` are those of TCP."""
+    """Ports are 0 for a protocol without them; the fields from `flags` on are those of TCP."""
 
     protocol: int
     source: Endpoint
@@ -137,6 +137,8 @@ class Header(NamedTuple):
     length: int
     flags: int = 0
     sequence: int = 0
+    acknowledged: int = 0
+    data: int = 0  # bytes
 
 
 class Event(NamedTuple):
@@ -185,7 +187,9 @@ def _header(network: bytes, transport: bytes) -> Header | None:
     ends = Endpoint(ip_address(source), ports[0]), Endpoint(ip_address(target), ports[1])
     if protocol != Protocol.TCP or len(transport) < 14:
         return Header(protocol, *ends, hops, length)
-    return Header(protocol, *ends, hops, length, transport[13], int.from_bytes(transport[4:8]))
+    sequence, acknowledged, offset, flags = struct.unpack_from(">4xIIBB", transport)
+    headers = 4 * (offset >> 4) + (4 * (network[0] & 15) if network[0] >> 4 == 4 else 0)
+    return Header(protocol, *ends, hops, length, flags, sequence, acknowledged, max(length - headers, 0))
 
 
 class Trace:

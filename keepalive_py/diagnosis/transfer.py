@@ -1,0 +1,51 @@
+"""What the traced packets of a TCP connection say about its data. Pure.
+
+Only some packets of a busy connection are traced, so a missing acknowledgement proves nothing. That the
+sender repeats its data does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from keepalive_py.kernel.codecs.nft_trace import Trace
+from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
+
+MIN_ATTEMPTS: Final = 3  # of one segment, from which it counts as lost for good
+
+
+def _is_after(number: int, other: int) -> bool:
+    return 0 < (number - other) % (1 << 32) < 1 << 31
+
+
+def has_data(sent: Sequence[Trace]) -> bool:
+    return any(each.first.data for each in sent)
+
+
+def unacknowledged(sent: Sequence[Trace], received: Sequence[Trace]) -> list[Trace]:
+    """Return the attempts to send the last segment with data, unless it was acknowledged."""
+    segments = [each for each in sent if each.first.data and not each.first.flags & (SYN | RST)]
+    if not segments:
+        return []
+    start = segments[-1].first.sequence
+    # `last` has the numbers as the sender gets them, after any translation.
+    if any(each.last.flags & ACK and _is_after(each.last.acknowledged, start) for each in received):
+        return []
+    attempts = [each for each in segments if each.first.sequence == start]
+    return attempts if received or not _has_got_more(attempts[-1], sent) else []
+
+
+def _has_got_more(attempt: Trace, sent: Sequence[Trace]) -> bool:
+    """With DR and TUN the answers pass elsewhere, but the client acknowledges them."""
+    return _is_after(sent[-1].first.acknowledged, attempt.first.acknowledged)
+
+
+def is_closed_unanswered(requests: Sequence[Trace], answers: Sequence[Trace]) -> bool:
+    """Tell whether the client has sent data, and the server has closed first and without any."""
+    server, client = (
+        next((each for each in side if each.first.flags & (FIN | RST)), None) for side in (answers, requests)
+    )
+    if server is None or not has_data(requests) or (client is not None and client.seen_at < server.seen_at):
+        return False
+    return not _is_after(server.first.sequence, answers[0].first.sequence + 1) and not has_data(answers)
