@@ -81,7 +81,7 @@ class Components:
         except Exception as error:
             log.traceback_of(name, error)
             what, evidence = "it has not taken the configuration", f"{step}: {evidence_of(error)}"
-            problems = [Problem("internal_error", what, name, evidence, "see the log, and reload")]
+            problems = [Problem("component_failed", what, name, evidence, "see the log, and reload")]
         self._keeper.hold((name, step), problems)
 
     def on_events(self, events: Sequence[Event]) -> None:

@@ -66,7 +66,7 @@ class KeptFifo:
         try:
             self.fifo = self.fifo or self._open_fifo()
         except FifoError as error:
-            remedy = "create its directory, or correct the path or the user"
+            remedy = f"create the directory of {self._path}, or correct the path or the user"
             self._report("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
             return
         self._condition.clear(kind="fifo_unusable")

@@ -30,7 +30,10 @@ class ScriptFailures:
         program = script.argv[0]
         if failure:
             self._failed[program] = script, (version := _version_of(program))
-            evidence, remedy = f"{script.command}: {failure}", "mend it, and do what it should have done"
+            evidence, remedy = (
+                f"{script.command}: {failure}",
+                f"mend {program}, and do what it should have done",
+            )
             problem = Problem("script_failed", "the script has failed", program, evidence, remedy)
             self._condition.report(problem, lasts=None if version is None else REPORT_TIME)
             self._condition.retry(self._look)

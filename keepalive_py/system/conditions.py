@@ -42,7 +42,7 @@ def evidence_of(error: BaseException) -> str:
 
 
 def unwritten(path: str, evidence: str = "") -> Problem:
-    remedy = "create its directory, make room, or correct the path"
+    remedy = f"create the directory of {path}, or make room"
     return Problem("file_not_written", "cannot be written", path, evidence, remedy)
 
 

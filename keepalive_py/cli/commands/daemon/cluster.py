@@ -98,7 +98,9 @@ def version_remarks(reply: Row) -> Iterator[str]:
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
     obstacle = client.get("/v1/cluster").get("stop_obstacle")
-    if obstacle is None and (replication := client.get("/v1/status").get("session_replication")):
+    status = client.get("/v1/status") if obstacle is None else {}
+    obstacle = status.get("stop_obstacle", obstacle)  # an older daemon lacks it
+    if obstacle is None and (replication := status.get("session_replication")):
         obstacle = "" if replication["can_stop"] else "no other node has copies of all its connections"
     if obstacle:
         print(f"keepalive-ctl: this node should not stop now: {obstacle}", file=sys.stderr)

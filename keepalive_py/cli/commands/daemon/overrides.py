@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -147,7 +148,7 @@ def create(action: str) -> Run:
         if args.json:
             print_json(reply)
         else:
-            print("\n".join(result_lines(reply)))
+            print("\n".join((*result_lines(reply), *reach_lines(reply, action, args))))
         timeout = getattr(args, "wait", 0.0)
         return wait_drained(client, args, timeout, reply.get("overrides", ())) if timeout else 0
 
@@ -182,6 +183,27 @@ def result_lines(reply: Row) -> Iterator[str]:
         yield "not saved, it ends with a restart: --state-directory is missing or not writable, see the log"
     if not reply.get("applied", True):
         yield "not applied to IPVS yet, see the log of the daemon"
+
+
+def reach_lines(reply: Row, command: str, args: argparse.Namespace) -> Iterator[str]:
+    """Say that the change holds only here, unless the operator has asked for just that."""
+    if not (features := reply.get("peers_not_reached")) or args.local or getattr(args, "node", False):
+        return
+    if not args.server:
+        yield "this holds on this node alone, so its peers may serve the address"
+        return
+    words = ["keepalive-ctl", command, args.server, *([str(args.weight)] if command == "weight" else [])]
+    for option, name in (
+        ("--service", "service"),
+        ("--for", "seconds"),
+        ("--reason", "reason"),
+        ("--wait", "wait"),
+    ):
+        if value := getattr(args, name, None):
+            words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
+    words += ["--force"] if getattr(args, "force", False) else []
+    yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
+    yield f"run on each of the other nodes: {shlex.join(words)}"
 
 
 def wait_drained(
@@ -241,6 +263,9 @@ def delete(client: Client, args: argparse.Namespace) -> int:
         print(f"{override_target(override)}: no longer {override_action(override)}")
     if not reply.get("persisted", True):
         print("not saved, a restart restores the override: the state directory is not writable, see the log")
+    is_drain = all(override.get("action") == "drain" for override in reply["deleted"])
+    for line in reach_lines(reply, "undrain" if is_drain else "enable", args):
+        print(line)
     return 0
 
 
