@@ -179,6 +179,8 @@ class VipStates:
             result = self._eligibilities.get(address)
             if policy.state is not VipState.NOT_ANNOUNCED or result is None:
                 continue
+            if result.why is EligibilityReason.FORWARDING:
+                continue  # the diagnosis reports the cause
             if result.standing is Tristate.NO or result.why is EligibilityReason.MODULE:
                 what, remedy = f"is not announced ({result.why.value})", "see keepalive-ctl announcer status"
                 yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
