@@ -51,6 +51,7 @@ from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.fullnat.patched_kernel import PatchedKernel, forwarder_of
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.kernel_settings import KernelSettings
+from keepalive_py.dataplane.leftovers import Leftovers
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.table_claim import TableClaim
@@ -175,6 +176,7 @@ class Assembly:
             AccessLists(writer, source.fwmarks),
             NftablesOptions(dataplane.name),
             SessionRules(dataplane, source.fwmarks),
+            Leftovers(writer, balances=options.serve_checkers),
             TableSizes(dataplane.name),
             # Before the announcer, which may wait for a drain: it decides what is checked.
             HaSuspend(balancer, host.open_rtnetlink),

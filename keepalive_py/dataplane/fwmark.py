@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
@@ -25,6 +25,12 @@ from keepalive_py.net import Family
 from keepalive_py.plan.fwmarks import Coverage, FwmarkSettings
 from keepalive_py.plan.steps import AddService, DeleteService, SetFwmarkRanges, Step
 from keepalive_py.plan.table import FwmarkRange, ServiceKey, Table
+
+
+def snat_layer(dataplane: Dataplane) -> SnatDataplane | None:
+    """Return the layer that watches nf_tables. Only the dataplanes of the kernel have one."""
+    inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
+    return inner if isinstance(inner, SnatDataplane) else None
 
 
 class FwmarkDataplane(Layer):
@@ -62,6 +68,9 @@ class FwmarkDataplane(Layer):
     @property
     def _marked(self) -> Marked:
         return {key: ranges for table in self._tables for key, ranges in table.marked.items()}
+
+    def services_in_rules(self) -> Collection[ServiceKey]:
+        return {*self._marked, *(self.inner.services_in_rules() if isinstance(self.inner, Layer) else ())}
 
     def _change(self, marked: Marked) -> None:
         for table in self._tables:

@@ -86,7 +86,7 @@ class FwmarkTable(NamedTable):
         protocols = {each.protocol for key in keys for each in desired.get(key, ())}.union(known or ())
         if desired:
             old = Objects() if known is None else self._objects(known, before, keys)
-            creation = self.codec.replacement() if known is None else []
+            creation = self.replacement() if known is None else []
             self.transact([*creation, *self.codec.changes(old, self._objects(protocols, desired, keys))])
         elif known is not None:
             self.remove()

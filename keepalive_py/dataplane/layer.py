@@ -18,6 +18,10 @@ class Layer:
     def service_options(self) -> Collection[str]:
         return self.inner.service_options
 
+    def services_in_rules(self) -> Collection[ServiceKey]:
+        """Return the services for which it had rules at the last reading, whether they exist or not."""
+        return ()
+
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         return await self.inner.counters(servers=servers)
 

@@ -44,6 +44,12 @@ class NfTables:
         (body,) = self._dump(wire.message(wire.GET_GENERATION, netlink.NLM_F_ACK, b""))
         return int.from_bytes(dict(wire.attributes(body))[1])
 
+    def table_flags(self, family: int = wire.NFPROTO_INET) -> dict[str, int]:
+        """Return the flags of all tables of a family, by their names."""
+        bodies = self._dump(wire.message(wire.GET_TABLE, netlink.NLM_F_DUMP, b"", family))
+        tables = map(wire.TABLE_OF.read, bodies)
+        return {wire.text_of(each["table"]): wire.number_in(each, "flags") for each in tables}
+
     def _dump(self, request: bytes) -> list[bytes]:
         """Return the answers to a dump, or [] if the table does not exist. Raises KernelError."""
         sequence = self._socket.reserve(1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -19,11 +19,13 @@ from keepalive_py.kernel.nft_socket import NfTables
 @dataclass(slots=True)
 class Listing:
     """The content of a table: the digests of the rules of each chain, and the elements of each set that
-    packets do not fill. `is_active`: the table exists, is not dormant, and no chain has the policy `drop`."""
+    packets do not fill. `is_active`: the table exists, has no flags but ours, has no chain with the policy
+    `drop`, and has each set once. `is_loaded`: another program has created it in place of ours."""
 
     is_active: bool = False
     chains: dict[str, list[str]] = field(default_factory=dict)
     sets: dict[str, Elements] = field(default_factory=dict)
+    is_loaded: bool = False
 
     def has(self, part: Objects) -> bool:
         return (
@@ -57,30 +59,55 @@ class NamedTable(NfTables):
         self.owner_flags: int | None = None  # of the table, after `own`
         self._wanted = Objects()
         self._compared = -1  # the generation in which the table was as wanted
+        self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
+        self._is_replacing = False
 
     def exists(self) -> bool:
-        return any(self.describe(nft.GET_TABLE, nft.TABLE_OF))
+        return self._read_handle() is not None
+
+    def _read_handle(self) -> int | None:
+        return next((number_in(each, "handle") for each in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None)
 
     def remove(self) -> None:
         if self.exists():
             self.transact(self.codec.deletion())
-        self.owner_flags = None
+        self.owner_flags, self._handle, self.codec.suffix = None, None, ""
 
-    def own(self, flags: int = 0) -> bool:
-        """Create the table so that only this socket can change it. Return False if the kernel cannot."""
+    def own(self) -> bool:
+        """Create the table so that only this socket can change it, and so that it ends with the socket.
+        It must have an `owned_name`. Return False if the kernel cannot."""
         try:
-            self.transact([self.codec.creation(objects.TABLE_OWNER | flags)])
+            self.transact([*self.codec.deletion(), self.codec.creation(objects.TABLE_OWNER)])
         except KernelError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
             return False
-        self.owner_flags = objects.TABLE_OWNER | flags
+        self.owner_flags = objects.TABLE_OWNER
         return True
 
-    def keep(self, wanted: Objects) -> None:
+    def replacement(self) -> list[bytes]:
+        """Encode an empty table in place of the present one. Encode its content after this.
+
+        A restart of the firewall is a flush and a load, and we write between the two. A saved ruleset without
+        `flush ruleset` then adds to our table, and fails as a whole if a key of a map has another value now.
+        So after a flush the sets get private names."""
+        if self._handle is not None and not self.exists():
+            self.codec.suffix = nft.PRIVATE
+        self._is_replacing = True
+        return [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
+
+    def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
+        is_replacing, self._is_replacing = self._is_replacing, False
+        super().transact(messages, commit=commit)
+        if is_replacing and commit:
+            self._handle = self._read_handle() or 0
+
+    def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the
-        sets that packets fill keep theirs."""
+        sets that packets fill keep theirs. Without `adopts`, a table that was there before us is replaced."""
         self._wanted, self._compared = wanted, -1
+        if not adopts and self._handle is None and self.exists():
+            self._handle = 0
         if wanted.chains:
             self.repair()
         else:
@@ -93,11 +120,11 @@ class NamedTable(NfTables):
         if not wanted.chains or (generation := self.generation()) == self._compared:
             return False
         found, old = self.listing(), replace(wanted, elements={})
-        is_whole = found.has(old) and found.chains.keys() == wanted.chains.keys()
+        is_whole = found.has(old) and found.chains.keys() == wanted.chains.keys() and not found.is_loaded
         if is_whole and (not wanted.flowtables or self._flowtables() == wanted.flowtables):
             old.elements, messages = found.sets, []
         else:
-            old, messages = Objects(), [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
+            old, messages = Objects(), self.replacement()
         messages += self.codec.changes(old, wanted)
         self.transact(messages)
         self._compared = generation + bool(messages)
@@ -105,8 +132,11 @@ class NamedTable(NfTables):
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
         """Sets whose names begin with one of `without_elements` are returned as empty."""
-        tables = self.describe(nft.GET_TABLE, nft.TABLE_OF)
-        found = Listing(any(not number_in(table, "flags") & objects.TABLE_DORMANT for table in tables))
+        found = Listing()
+        for table in self.describe(nft.GET_TABLE, nft.TABLE_OF):
+            handle = number_in(table, "handle")
+            found.is_active = not number_in(table, "flags") & ~objects.TABLE_OWNER
+            found.is_loaded, self._handle = self._handle not in (None, handle), handle
         if not found.is_active:
             return found
         for each in self.describe(nft.GET_CHAIN, nft.CHAIN):
@@ -114,12 +144,21 @@ class NamedTable(NfTables):
             found.is_active &= each.get("policy") != nft.DROP.to_bytes(4)
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             found.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))
-        for each in self.describe(nft.GET_SET, nft.SET):
-            name, flags = text_of(each["name"]), number_in(each, "flags")
-            if not flags & objects.SET_ANONYMOUS:
-                is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
-                found.sets[name] = {} if is_skipped else self.elements(name)
+        sets = {
+            text_of(each["name"]): flags
+            for each in self.describe(nft.GET_SET, nft.SET)
+            if not (flags := number_in(each, "flags")) & objects.SET_ANONYMOUS
+        }
+        self._adopt_suffix(sets)
+        for stored, flags in sets.items():
+            found.is_active &= stored.endswith(self.codec.suffix)
+            name = stored.removesuffix(nft.PRIVATE)
+            is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
+            found.sets[name] = {} if is_skipped else self.elements(name)
         return found
+
+    def _adopt_suffix(self, sets: Iterable[str]) -> None:
+        self.codec.suffix = nft.PRIVATE if any(name.endswith(nft.PRIVATE) for name in sets) else ""
 
     def lookups(self) -> dict[str, list[str]]:
         """Return for each rule, by chain, the set that it uses or "". By them a table is known whose rules
@@ -128,7 +167,10 @@ class NamedTable(NfTables):
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             lookup = dict(nft.decode_expressions(rule.get("expressions", b""))).get("lookup", {})
             chains.setdefault(text_of(rule["chain"]), []).append(text_of(lookup.get("set", b"")))
-        return chains
+        if chains:
+            self._handle = self._handle or self._read_handle()
+            self._adopt_suffix(itertools.chain.from_iterable(chains.values()))
+        return {name: [each.removesuffix(nft.PRIVATE) for each in sets] for name, sets in chains.items()}
 
     def describe(self, kind: int, layout: nft.Layout) -> Iterator[nft.Fields]:
         """Yield the attributes of each object of one kind, such as GET_CHAIN."""
@@ -145,9 +187,10 @@ class NamedTable(NfTables):
         }
 
     def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
-        return itertools.chain.from_iterable(
-            map(objects.split_elements, self._dump(self.codec.dump(nft.GET_ELEMENT, name)))
-        )
+        """A reader that has not listed the table does not know which of the two names a set has."""
+        suffixes = (nft.PRIVATE, "") if self.codec.suffix else ("", nft.PRIVATE)
+        dumps = (self._dump(self.codec.dump(nft.GET_ELEMENT, name + suffix)) for suffix in suffixes)
+        return itertools.chain.from_iterable(map(objects.split_elements, next(filter(None, dumps), ())))
 
     def elements(self, name: str) -> Elements:
         return {key: objects.decode_content(rest) for key, rest in self._split(name)}

@@ -323,8 +323,7 @@ def test_a_quiet_udp_session_outlasts_the_timeouts_of_conntrack(chain):
 
 def test_the_rules_can_be_saved_and_loaded_and_return_after_a_flush(chain):
     tables = sorted(chain.node.output(["nft", "list", "tables"]).splitlines())
-    unowned = "".join(f"list {each}\n" for each in tables if not each.endswith("flush_guard"))
-    saved = "".join(chain.node.output(["nft", line]) for line in unowned.splitlines())
+    saved = chain.node.output(["nft", "list", "ruleset"])
     (chain.home / "saved.nft").write_text("flush ruleset\n" + saved)
     chain.node.output(["nft", "--check", "-f", str(chain.home / "saved.nft")])
     chain.node.output(["nft", "flush", "ruleset"])

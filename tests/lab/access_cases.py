@@ -10,6 +10,7 @@ import time
 import pytest
 
 from keepalive_py.dataplane.access.rules import CLIENT_SETS, PASS_WITHOUT_SYN
+from keepalive_py.dataplane.access.table import OWNED_COPY
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs.nft_objects import PREROUTING, Hook, digest
 from keepalive_py.kernel.nft_table import NamedTable
@@ -224,15 +225,13 @@ def test_a_service_is_not_served_until_the_kernel_takes_its_list(chain):
     eventually(lambda: chain.open(chain.client, 4).connect_ex((VIP[4], 80)) == 0, within=20, what="service")
 
 
-def test_a_kernel_that_cannot_keep_an_owned_table_gets_two(chain):
-    """No kernel makes a table persistent afterwards, so this one is answered as before Linux 6.9."""
+def test_one_table_outlasts_a_flush_and_the_other_the_daemon(chain):
     chain.add_clients(4, NUMBERS)
-    firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0), table="keepalive_py_access")
     chain.run(group("allow", "10.1.0.16-19"), service(4, 80, ALLOW))
     everything = firewall.tables(chain.node)
     with trying(chain) as connected:
         firewall.flush_ruleset(chain.node)
-        assert "keepalive_py_access_owned" in firewall.tables(chain.node)
+        assert OWNED_COPY in firewall.tables(chain.node)
         equal(lambda: firewall.tables(chain.node), everything, within=20, what="the tables")
         expect(chain, range(16, 20), VIP[4])
         chain.daemon.kill()

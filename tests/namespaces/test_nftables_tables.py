@@ -39,7 +39,6 @@ def state(chain):
 def test_a_saved_rule_set_loads_and_balances_without_the_daemon(chain):
     server = ask(chain.connect(port=81))[0]
     chain.daemon.kill()
-    nft(chain, "delete table inet keepalive_py_flush_guard")  # nft 1.0.6 cannot write its flag
     nft(chain, "flush ruleset\n" + nft(chain, "list ruleset"))
     assert state(chain) == (len(SERVICES), NOTHING)
     assert chain.shares(3) == dict.fromkeys("abc", 1)

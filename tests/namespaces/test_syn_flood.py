@@ -32,8 +32,6 @@ def test_the_reset_of_a_server_reaches_the_client_and_the_rules_can_be_saved(tmp
         reset(server)
         with pytest.raises(ConnectionResetError):
             client.recv(1)
-        chain.daemon.kill()  # nft cannot load a table that has an owner
-        chain.node.output(["nft", "delete table inet keepalive_py_flush_guard"])
         saved = chain.node.output(["nft", "list ruleset"])
         chain.node.output(["nft", "-f", "-"], stdin="flush ruleset\n" + saved)
 

@@ -16,7 +16,7 @@ def test_persistent_clients_stay_when_the_rules_of_an_earlier_release_are_renewe
     clients = chain.add_clients(4, range(16, 21))
     blocks = "global_defs {\nnftables_unowned\n}\n", service(4, 80, "persistence_timeout 300")
     chain.run(*blocks)
-    assert "keepalive_py_flush_guard" not in firewall.tables(chain.node)
+    assert not [name for name in firewall.tables(chain.node) if "flush_guard" in name]
     servers = [ask(chain.connect(source=(each, 0)))[0] for each in clients]
     chain.daemon.kill()
     with contextlib.closing(ServiceTable(str(chain.node.path))) as table:

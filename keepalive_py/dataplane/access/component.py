@@ -14,8 +14,9 @@ from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
 from keepalive_py.dataplane.access import rules
 from keepalive_py.dataplane.access.connections import BarredConnections
 from keepalive_py.dataplane.access.policy import Policies
-from keepalive_py.dataplane.access.table import TABLE, AccessTables
+from keepalive_py.dataplane.access.table import TABLE, AccessTables, existing, guarded_services
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
+from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -24,17 +25,18 @@ from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.problem import Problem, Severity, merged
-from keepalive_py.system import log
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.system.conditions import Condition, next_pause
 from keepalive_py.system.switch_interval import short_switch_interval
-from keepalive_py.system.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
 CHECK_INTERVAL: Final = 0.5  # s between two looks for changes by other programs
-RETRY_INTERVAL: Final = 5.0  # s after the kernel has refused the lists
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
 NOT_IN_DPVS: Final = "the daemon cannot give access lists to DPVS"
+UNKNOWN: Final = Problem(
+    "access_list_unprotected", "the state of the access lists is unknown", remedy="see the log"
+)
 
 
 class AccessLists(Component):
@@ -53,31 +55,41 @@ class AccessLists(Component):
         self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
         self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
-        self._task: asyncio.Task[None] | None = None
+        self._condition = Condition()
+        self._pause = 0.0  # of the back-off while the kernel refuses the lists
+        self._configured: Collection[ServiceKey] = ()
+        self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
         self._error = NOT_IN_DPVS if self._dataplane == DPVS else ""  # why no list is in force
         self._unserved: list[tuple[Config, VirtualServer]] = []
-        self._problems: list[Problem] = []
         self._refused: dict[str, int] = {}
+        if (layer := snat_layer(writer.dataplane)) is not None:
+            layer.on_foreign_change.append(self._condition.wake)
+            layer.before_change = self._restore if self._dataplane == NFTABLES else None
 
     async def prepare(self, config: Config) -> None:
         """Put the lists in force before their services exist. Services that leave stay closed meanwhile."""
-        await self._end_task()
+        await self._condition.pause()
         self._policies = await asyncio.to_thread(Policies, config)
         await self._update(self._write, is_changing=True)
 
     async def configure(self, config: Config) -> None:
-        await self._end_task()
+        await self._condition.pause()
         await self._update(self._write)
-        if self._policies.guarded and self._dataplane in (IPVS, NFTABLES):
-            self._task = asyncio.get_running_loop().create_task(self._keep(), name=self.name)
+        self._condition.set(self._find_problems())
+        if (self._policies.guarded or self._lingering) and self._dataplane in (IPVS, NFTABLES):
+            await self._condition.keep(self._check, UNKNOWN, every=self._next_check, waits=False)
 
     async def close(self, *, keep_table: bool) -> None:
-        await self._end_task()
+        await self._condition.end()
         if (tables := self._tables) is not None:
             self._tables = None
             with contextlib.closing(tables):
-                if not keep_table:
-                    await self._in_thread(lambda: tables.write(Objects()))
+                await self._in_thread(tables.repair if keep_table else lambda: self._remove(tables))
+
+    def _remove(self, tables: AccessTables) -> None:
+        """The lists stay if one of their services has stayed."""
+        if not self._existing(guarded_services(self._namespace)):
+            tables.write(Objects())
 
     async def refresh(self) -> None:
         if (tables := self._tables) is not None and not self._lock.locked():
@@ -88,16 +100,24 @@ class AccessLists(Component):
         """Return the refused packets of each service that has a list."""
         return self._refused
 
-    def problems(self) -> list[Problem]:
-        return self._problems
-
     def _withheld(self) -> Collection[ServiceKey]:
         marks = self._marks()
         return {slot.service.key for config, vs in self._unserved for slot in slots(vs, config, marks)}
 
-    async def _end_task(self) -> None:
-        task, self._task = self._task, None
-        await cancel_and_wait([task] if task else [])
+    @property
+    def _namespace(self) -> str | None:
+        return self._policies.config.global_defs.net_namespace_ipvs
+
+    def _existing(self, keys: set[ServiceKey]) -> set[ServiceKey]:
+        return existing(keys, self._writer.mirror.present, self._namespace)
+
+    def _leaving(self) -> set[ServiceKey]:
+        return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
+
+    async def _restore(self) -> None:
+        """After a flush, the lists return before their services."""
+        if self._tables and self._lists.chains and not self._error and not has_table(TABLE, self._namespace):
+            await self._in_thread(self._tables.repair)
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         def locked() -> T:
@@ -107,17 +127,18 @@ class AccessLists(Component):
         with short_switch_interval():
             return await asyncio.to_thread(locked)
 
-    async def _keep(self) -> None:
-        while True:
-            with log.guard(self.name):
-                if self._error or self._tables is None:
-                    await asyncio.sleep(RETRY_INTERVAL)
-                    await self._update(self._write)
-                else:
-                    if self._dataplane == IPVS and self._every_packet:
-                        self._ipvs_timeout = (await self._writer.dataplane.timeouts()).tcp
-                    await self._update(self._repair)
-            await asyncio.sleep(CHECK_INTERVAL)
+    def _next_check(self) -> float:
+        self._pause = next_pause(self._pause) if self._error else 0.0
+        return self._pause or CHECK_INTERVAL
+
+    async def _check(self) -> Iterator[Problem]:
+        if self._error or self._tables is None:
+            await self._update(self._write)
+        else:
+            if self._dataplane == IPVS and self._every_packet:
+                self._ipvs_timeout = (await self._writer.dataplane.timeouts()).tcp
+            await self._update(self._repair)
+        return self._find_problems()
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
         error = self._error
@@ -135,15 +156,13 @@ class AccessLists(Component):
         self._unserved = [*before, *unserved] if is_changing else unserved
         if before or unserved:
             self._writer.mark_all_dirty()
-        problems = merged(self._find_problems())
-        for problem in problems:
-            if problem not in self._problems:
-                log.warning(f"{problem}: {problem.remedy}")
-        self._problems = problems
 
     def _repair(self, is_changing: bool) -> None:
         assert self._tables is not None
-        self._tables.repair()
+        if self._lingering or self._tables.may_differ():
+            if self._existing(self._leaving()) != self._lingering:
+                self._write(is_changing)
+            self._tables.repair()
         if (every_packet := self._needs_every_packet()) != self._every_packet:
             self._every_packet = every_packet
             self._write_lists()
@@ -161,20 +180,19 @@ class AccessLists(Component):
             return barred.may_exist
 
         try:
-            return run_in(self._policies.config.global_defs.net_namespace_ipvs, look)
+            return run_in(self._namespace, look)
         except (KeepaliveError, OSError):
             return True
 
     def _write(self, is_changing: bool) -> None:
         config, guarded, in_ipvs = self._policies.config, self._policies.guarded, self._dataplane == IPVS
         if self._tables is None:
-            namespace = config.global_defs.net_namespace_ipvs
-            if not guarded and not has_table(TABLE, namespace):
+            if not guarded and not has_table(TABLE, self._namespace):
                 return
-            self._tables = AccessTables(namespace)
-        policies = self._policies.by_service(in_ipvs=in_ipvs)
-        for key in self._tables.services() if is_changing else ():
-            policies.setdefault(key, rules.CLOSED)
+            self._tables = AccessTables(self._namespace)
+        self._configured = policies = self._policies.by_service(in_ipvs=in_ipvs)
+        self._lingering = self._leaving() if is_changing else self._existing(self._leaving())
+        policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)
         self._clients = rules.ClientSets(config, self._clients)
         lists = rules.table(policies, self._clients)
         if lists != self._lists or self._error:
@@ -189,7 +207,8 @@ class AccessLists(Component):
             has_syn_proxy=any(vs.syn_proxy for vs, _ in self._policies.guarded),
             every_packet=self._every_packet,
         )
-        self._tables.write(rules.hooked(self._lists, entrances))
+        may_own = not self._policies.config.global_defs.nftables_unowned
+        self._tables.write(rules.hooked(self._lists, entrances), may_own=may_own)
 
     def _find_problems(self) -> Iterator[Problem]:
         what = "the service is not served, because its access list cannot be installed"
@@ -198,6 +217,13 @@ class AccessLists(Component):
                 where = str(next(slots(vs, self._policies.config)).service.key)
                 remedy = "correct the list" if policy.fault else "mend that, or take the list off the service"
                 yield Problem("access_list_missing", what, where, cause, remedy, Severity.CRITICAL)
-        if self._policies.guarded and self._tables and not self._error and not self._tables.is_owned:
+        for key in sorted(map(str, self._lingering)):
+            what = "the service is closed: it had an access list, and is no longer configured"
+            yield Problem(
+                "access_list_left", what, key, "the kernel still has it", "delete it, or configure it"
+            )
+        is_exposed = self._dataplane == IPVS and self._tables and not self._tables.is_owned
+        if self._policies.guarded and is_exposed and not self._error:
             what, evidence = "a firewall reload lifts the access lists for a moment", "tables have no owners"
-            yield Problem("access_list_unprotected", what, "", evidence, "use Linux 5.13 or newer")
+            remedy = "use Linux 5.13 or newer, without nftables_unowned"
+            yield Problem("access_list_unprotected", what, "", evidence, remedy)

@@ -168,6 +168,18 @@ def hooked(lists: Objects, at: Mapping[str, Chain]) -> Objects:
     return replace(lists, chains=chains)
 
 
+def closed(lists: Objects) -> Objects:
+    """Return a table without its sets of clients, which bars everybody in their place."""
+    return Objects(
+        {
+            name: Chain((rule.DROP,)) if name.startswith("lists_") else each
+            for name, each in lists.chains.items()
+        },
+        {name: each for name, each in lists.sets.items() if not name.startswith(CLIENT_SETS)},
+        {name: each for name, each in lists.elements.items() if not name.startswith(CLIENT_SETS)},
+    )
+
+
 def _kinds(lists: Objects) -> list[Kind]:
     return [kind for kind in KINDS.values() if GUARDED + kind.name in lists.elements]
 

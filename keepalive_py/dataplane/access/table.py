@@ -1,24 +1,27 @@
 """The table of the access lists in the kernel. The calls block, and raise KeepaliveError and OSError.
 
-`flush ruleset` spares a table that a process owns, and from Linux 6.9 such a table can outlive its owner. An
-older kernel gets two equal tables: one that is owned, and one that stays.
+There are two equal tables. One has no flags, so that it outlives the daemon and is saved with the ruleset.
+The other is owned, so that `flush ruleset` spares it.
 """
 
 from __future__ import annotations
 
+import contextlib
+import errno
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Container
 from itertools import islice
 from typing import Final
 
-from keepalive_py.dataplane.access.rules import CLIENT_SETS, GUARDED, REFUSED
+from keepalive_py.dataplane.access.rules import CLIENT_SETS, GUARDED, REFUSED, closed
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
+from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, owned_name
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.table import ServiceKey
 
-TABLE, OWNED_COPY = "keepalive_py_access", "keepalive_py_access_owned"
+TABLE, OWNED_COPY = "keepalive_py_access", owned_name("keepalive_py_access_owned")
 MESSAGES: Final = 16  # of one transaction, which has to fit net.core.wmem_max in a container
 
 
@@ -36,31 +39,25 @@ class AccessTables:
         self._main.close()
         self._copy.close()
 
-    def write(self, wanted: Objects) -> None:
-        if not wanted.chains:
-            self._main.remove()
-            self._copy.remove()
-            self._in_use = []
-        elif not self._in_use:
-            if self._main.own(objects.TABLE_PERSIST):
-                self.is_owned, self._in_use = True, [self._main]
-            else:
-                self.is_owned = self._copy.own()
-                self._in_use = [self._copy, self._main] if self.is_owned else [self._main]
-        self._wanted = wanted
+    def write(self, wanted: Objects, *, may_own: bool = True) -> None:
+        self._wanted, self._generation = wanted, -1
+        self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
+        self._in_use = [self._copy] * self.is_owned + [self._main] * bool(wanted.chains)
         for table in self._in_use:
             table.write(wanted)
+        for table in (self._main, self._copy):
+            if table not in self._in_use:
+                table.remove()
+
+    def may_differ(self) -> bool:
+        return bool(self._in_use) and self._main.generation() != self._generation
 
     def repair(self) -> None:
         """Write again what another program has changed."""
-        if self._in_use and (generation := self._main.generation()) != self._generation:
+        if self.may_differ():
+            generation = self._main.generation()
             self._main.write(self._wanted)
             self._generation = generation
-
-    def services(self) -> Iterator[ServiceKey]:
-        """Yield the services that the kernel's table has, be it from an earlier process."""
-        for kind in KINDS.values():
-            yield from map(kind.decode, self._main.elements(GUARDED + kind.name))
 
     def refused(self) -> Counter[ServiceKey]:
         """Return the packets that were dropped."""
@@ -73,6 +70,24 @@ class AccessTables:
         return packets
 
 
+def guarded_services(namespace: str | None) -> set[ServiceKey]:
+    """Return the services that have a list in the kernel, also from an earlier process or a saved ruleset."""
+    return _keys(TABLE, GUARDED, namespace)
+
+
+def existing(
+    keys: set[ServiceKey], in_dataplane: Container[ServiceKey], namespace: str | None
+) -> set[ServiceKey]:
+    """Return those that the kernel balances: they are in the dataplane, or were just loaded into nftables."""
+    loaded = _keys(SERVICES_TABLE, "services_", namespace) if keys else ()
+    return {key for key in keys if key in in_dataplane or key in loaded}
+
+
+def _keys(name: str, prefix: str, namespace: str | None) -> set[ServiceKey]:
+    with contextlib.closing(NamedTable(name, namespace)) as table:
+        return {kind.decode(raw) for kind in KINDS.values() for raw in table.elements(prefix + kind.name)}
+
+
 class _Table(NamedTable):
     needs = "Linux 5.10 with nf_tables (CONFIG_NF_TABLES_INET)"
 
@@ -83,9 +98,9 @@ class _Table(NamedTable):
     def write(self, wanted: Objects) -> None:
         """Fill the new sets of clients, then change all else in one transaction."""
         found = self.listing(without_elements=CLIENT_SETS)
-        if not found.is_active:
-            self.transact(self.codec.replacement())
-            found = self.listing()
+        if not found.is_active or found.is_loaded:
+            self._replace(wanted)
+            found = self.listing(without_elements=CLIENT_SETS)
         self._filled &= found.sets.keys()
         rest = Objects(wanted.chains, wanted.sets, dict(wanted.elements))
         old = Objects(sets=dict.fromkeys(found.sets, Set(())))
@@ -102,3 +117,14 @@ class _Table(NamedTable):
             old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
         old.elements = found.sets
         self.transact(list(self.codec.changes(old, rest)))
+
+    def _replace(self, wanted: Objects) -> None:
+        """If the lists do not fit into one transaction, their services are closed until they are filled."""
+        self._filled = set()
+        try:
+            self.transact([*self.replacement(), *self.codec.changes(Objects(), wanted)])
+            self._filled = set(wanted.sets)
+        except OSError as error:
+            if error.errno != errno.EMSGSIZE:
+                raise
+            self.transact([*self.replacement(), *self.codec.changes(Objects(), closed(wanted))])

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -40,6 +40,7 @@ from keepalive_py.net import Address, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
+    AddService,
     DeleteService,
     EditDestination,
     Step,
@@ -67,7 +68,8 @@ class SnatDataplane(Layer):
         # have the service if its local addresses were refused.
         self._fullnat_services: set[ServiceKey] = set()
         self._on_change: Callable[[], None] | None = None
-        self.on_foreign_change: Callable[[], None] = lambda: None  # for other tables that it may have hit
+        self.on_foreign_change: list[Callable[[], None]] = []  # for other tables that it may have hit
+        self.before_change: Callable[[], Awaitable[None]] | None = None
         self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
         self._monitor: NftablesMonitor | None = None
         self._lock = asyncio.Lock()
@@ -96,8 +98,8 @@ class SnatDataplane(Layer):
 
     def _on_notification(self) -> None:
         if self._monitor is not None and self._on_change is not None and self._monitor.read_changes():
-            self.on_foreign_change()
-            self._on_change()
+            for changed in (*self.on_foreign_change, self._on_change):
+                changed()
 
     async def close(self) -> None:
         await self.inner.close()
@@ -128,6 +130,9 @@ class SnatDataplane(Layer):
             await time_slice.checkpoint()
         return table
 
+    def services_in_rules(self) -> Collection[ServiceKey]:
+        return self._contents.services.keys()
+
     async def _read_contents(self) -> Contents:
         """Read our nf_tables table. Without nf_tables there are no FULLNAT services."""
         try:
@@ -147,6 +152,8 @@ class SnatDataplane(Layer):
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
+                if self.before_change is not None:
+                    await self.before_change()
                 with self._unwatched(len(batch)):
                     refusals += await self._apply_batch(batch)
         return refusals
@@ -164,7 +171,8 @@ class SnatDataplane(Layer):
             for step in steps
             if isinstance(step, DeleteService) and step.key in self._contents.services
         }
-        refusals = await self._change_local(local)
+        added = [step.service.key for step in steps if isinstance(step, AddService)]
+        refusals = await self._change_local(local, added)
         refusals += await self.inner.apply([step for step in steps if not isinstance(step, LocalStep)])
         await self._remove_pools(deleted)
         self._remember_fullnat(steps)
@@ -180,14 +188,14 @@ class SnatDataplane(Layer):
                 elif step.destination.forwarding is Forwarding.NAT:
                     self._fullnat_services.discard(step.key)
 
-    async def _change_local(self, steps: Sequence[LocalStep]) -> list[StepError]:
+    async def _change_local(self, steps: Sequence[LocalStep], added: Sequence[ServiceKey]) -> list[StepError]:
         refusals = list(self._check(steps))
         refused = {id(refusal.step) for refusal in refusals}
         accepted = [step for step in steps if id(step) not in refused]
-        if not accepted:
+        if not (pools := self._contents.pools_after(accepted, added)):
             return refusals
         try:
-            await self._change(self._contents.pools_after(accepted))
+            await self._change(pools)
         except KernelError as error:
             refusals += [StepError(step, error.errno, error.hint) for step in accepted]
         except (FeatureMissing, OSError) as error:

@@ -55,9 +55,10 @@ class Contents:
         """Return the local addresses of a service."""
         return self.snat_pools.get(self.services.get(key, ""), ())
 
-    def pools_after(self, steps: Iterable[LocalStep]) -> Pools:
-        """Return the pools of the services with sorted addresses, so that equal pools are shared."""
-        pools: dict[ServiceKey, list[Address]] = {}
+    def pools_after(self, steps: Iterable[LocalStep], added: Iterable[ServiceKey] = ()) -> Pools:
+        """Return the pools of the services with sorted addresses, so that equal pools are shared. Services
+        that are `added` begin without addresses, although a saved ruleset may have some for them."""
+        pools: dict[ServiceKey, list[Address]] = {key: [] for key in added if key in self.services}
         for step in steps:
             pool = pools.get(step.key)
             if pool is None:
@@ -120,7 +121,7 @@ class SnatTable(NamedTable):
 
     def _write(self, old: Objects, new: Objects, *, commit: bool = True) -> None:
         try:
-            creation = [] if old.chains else self.codec.replacement()
+            creation = [] if old.chains else self.replacement()
             self.transact([*creation, *self.codec.changes(old, new)], commit=commit)
         except TableMissing as error:
             if old.chains:

@@ -7,6 +7,7 @@ import contextlib
 import socket
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from keepalive_py.component import Component
@@ -22,7 +23,7 @@ from keepalive_py.dataplane.nftables.support import (
     substitutions,
 )
 from keepalive_py.dataplane.service_ownership import keys_of
-from keepalive_py.errors import FeatureMissing, KeepaliveError
+from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import TableMissing
@@ -30,11 +31,9 @@ from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import Destination, ServiceKey
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces and a deleted flowtable
-RETRY_INTERVAL: Final = 10.0  # s after the kernel has refused it
 NEEDS: Final = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
 
 
@@ -48,9 +47,7 @@ class NftablesOptions(Component):
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
         self._config: Config | None = None
-        self._of_config: list[Problem] = []
-        self._problems: list[Problem] = []
-        self._task: asyncio.Task[None] | None = None
+        self._settings, self._flowtable = Condition(), Condition()
         self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
 
     async def reload_obstacle(self, config: Config) -> str:
@@ -60,55 +57,33 @@ class NftablesOptions(Component):
         return next((each for each in refusals if each not in known), "")
 
     async def configure(self, config: Config) -> None:
-        await self._end_task()
+        await self._flowtable.pause()
         self._config = config
         self._namespace = config.global_defs.net_namespace_ipvs
         self._has_balanced |= self._is_active and bool(config.virtual_servers)
-        self._of_config = list(_substitutions(config)) if self._is_active else []
+        problems = list(_substitutions(config)) if self._is_active else []
         block = flowtable_of(config.extensions)
         if block is not None and not self._is_active:
-            self._of_config.append(_unused("only the nftables dataplane has one", "use --dataplane nftables"))
+            problems.append(_unused("only the nftables dataplane has one", "use --dataplane nftables"))
             block = None
         if block is not None and session_replication_of(config.extensions) is not None:
-            self._of_config.append(_unused("session_replication must see each packet", "remove one of them"))
+            problems.append(_unused("session_replication must see each packet", "remove one of them"))
             block = None
         rules = flowtable.table(keys_of(config)) if block and config.virtual_servers else Objects()
-        await self._update(block, rules)
-        if block is not None:
-            self._task = asyncio.get_running_loop().create_task(self._keep(block, rules), name=self.name)
+        self._settings.set(problems)
+        failure, every = _unused("", "remove the block `flowtable`"), CHECK_INTERVAL if block else None
+        await self._flowtable.keep(partial(self._update, block, rules), failure, every=every)
 
     async def close(self, *, keep_table: bool) -> None:
-        await self._end_task()
+        await self._flowtable.end()
+        self._settings.forget()
         if not keep_table:
             await self._update(None, Objects())
 
-    def problems(self) -> list[Problem]:
-        return self._problems
-
-    async def _end_task(self) -> None:
-        task, self._task = self._task, None
-        if task is not None:
-            await cancel_and_wait([task])
-
-    async def _keep(self, block: Flowtable, rules: Objects) -> None:
-        while True:
-            await asyncio.sleep(CHECK_INTERVAL if self._written else RETRY_INTERVAL)
-            with log.guard(self.name):
-                await self._update(block, rules)
-
-    async def _update(self, block: Flowtable | None, rules: Objects) -> None:
-        problems = list(self._of_config)
-        try:
-            if self._has_balanced:
-                problems += await asyncio.to_thread(
-                    run_in, self._namespace, lambda: self._write(block, rules)
-                )
-        except (KeepaliveError, OSError) as error:
-            problems.append(_unused(str(error), "remove the block `flowtable`"))
-        for problem in problems:
-            if problem not in self._problems:
-                log.warning(f"{problem}: {problem.remedy}")
-        self._problems = problems
+    async def _update(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
+        if not self._has_balanced:
+            return []
+        return await asyncio.to_thread(run_in, self._namespace, lambda: self._write(block, rules))
 
     def _write(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
         present = {name for _, name in socket.if_nameindex()}

@@ -61,9 +61,10 @@ class Statistics:
         service = placed.entry.service
         key, kind = service.key, kind_of(service.key)
         clients = Counter(
-            target
-            for with_port in (services.port_modes(placed.entry) if service.persistence_timeout else ())
-            for target, _ in kernel.elements(placed.clients_map(with_port=with_port)).values()
+            value + each.port
+            for each in placed.client_maps()
+            for value, _ in kernel.elements(each.name).values()
+            if isinstance(value, bytes)
         )
 
         def counters(server: bytes, *connections: int) -> Counters:

@@ -103,7 +103,7 @@ class DestinationNat:
 
     def watch(self, changed: Callable[[], None]) -> None:
         """SnatDataplane watches both tables. Only the daemon calls this, and not a mere reader."""
-        self._may_modernize = True
+        self._may_modernize = self.table.is_writer = True
 
     async def _with_table(self, work: Callable[[ServiceTable], T]) -> T:
         def locked() -> T:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections import defaultdict
-from collections.abc import Iterator
 
 from keepalive_py.dataplane.nftables import services
 from keepalive_py.dataplane.nftables.services import PlacedService
@@ -24,8 +23,8 @@ class FormerClients:
         self._namespace = namespace
         self._copies: dict[Kind, dict[bytes, list[tuple[int, bytes]]]] = {}
 
-    def of(self, placed: PlacedService) -> Iterator[tuple[str, list[Client]]]:
-        """Yield each map of clients with its elements, the most recent first."""
+    def of(self, placed: PlacedService) -> list[Client]:
+        """Return the clients of a service, the most recent first."""
         service = placed.entry.service
         kind, size = kind_of(service.key), LENGTH[service.key.family]
         targets, mask = services.targets(placed), int.from_bytes(services.client_mask(service))
@@ -34,9 +33,7 @@ class FormerClients:
             client = (int.from_bytes(rest[:size]) & mask).to_bytes(size)
             for target in targets.intersection((rest[size:], rest[size : 2 * size])):
                 found.setdefault(client, (client, target, min(left, service.persistence_timeout * 1000)))
-        for with_port in services.port_modes(placed.entry):
-            own = [each for each in found.values() if (len(each[1]) > size) == with_port]
-            yield placed.clients_map(with_port=with_port), own
+        return list(found.values())
 
     def _copy(self, kind: Kind) -> dict[bytes, list[tuple[int, bytes]]]:
         if kind not in self._copies:

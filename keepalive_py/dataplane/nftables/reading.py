@@ -45,10 +45,8 @@ def contents_of(listing: Listing) -> Contents:
         return Contents()
     groups = {name for name in listing.sets if name.startswith(("slots", "servers"))}
     contents = Contents(kinds, renews and bool(kinds), group_sets=groups)
-    for placed in list(_described(listing, kinds)):
-        names = (f"usable_{placed.clients_map(with_port=each)}" for each in services.port_modes(placed.entry))
-        if placed.entry.service.persistence_timeout and not all(name in listing.sets for name in names):
-            placed = placed._replace(renews=False)  # noqa: PLW2901
+    for described in list(_described(listing, kinds)):
+        placed = _as_written(described, listing)
         with contextlib.suppress(*NOT_OURS):
             if listing.has(own := services.objects_of(placed)):
                 listing.remove(own)
@@ -62,6 +60,13 @@ def contents_of(listing: Listing) -> Contents:
             debris.elements[name] = elements
     _drop_services_with_foreign_slots(contents)
     return contents
+
+
+def _as_written(placed: PlacedService, listing: Listing) -> PlacedService:
+    """Recognize the persistence of earlier releases."""
+    if placed.entry.service.key.family is Family.INET6 and f"clients_{placed.number}" in listing.sets:
+        placed = placed._replace(has_port_maps=False)
+    return placed._replace(renews=all(f"usable_{each.name}" in listing.sets for each in placed.client_maps()))
 
 
 def _described(listing: Listing, kinds: frozenset[Kind]) -> Iterator[PlacedService]:

@@ -41,20 +41,45 @@ NUMBER: Final = struct.Struct("=I")
 NO_TUNNEL: Final = Tunnel()
 
 
+class ClientMap(NamedTuple):
+    """A map from persistent clients to targets with these fields. An IPv6 address with a port is too long for
+    `remember_in`, so each `port` has a map, whose values are addresses."""
+
+    name: str
+    target: tuple[rule.Field, ...]
+    port: bytes = b""  # the end of its targets
+
+    def takes(self, target: bytes) -> bool:
+        return len(target) == rule.length_of(self.target) and target.endswith(self.port)
+
+
 class PlacedService(NamedTuple):
     """A service with the number that names its objects, and the count of its slots. Without `renews` its
-    persistence has the rules of earlier releases, which only see the first packet of a connection."""
+    persistence has the rules of earlier releases, which only see the first packet of a connection. Without
+    `has_port_maps` it has their one map for the clients of IPv6."""
 
     entry: ServiceEntry
     number: int
     slots: int
     renews: bool = True
+    has_port_maps: bool = True
 
     def group_set(self, word: str) -> str:
         return f"{word}{nft.DIGIT[self.entry.service.key.family]}_{self.number // GROUP_SIZE}"
 
-    def clients_map(self, *, with_port: bool) -> str:
-        return f"{'clients' if with_port else 'clients_any'}_{self.number}"
+    def client_maps(self) -> list[ClientMap]:
+        """Return the maps of the persistent clients, in the order in which they are searched."""
+        key, maps = self.entry.service.key, list[ClientMap]()
+        size = nft.LENGTH[key.family]
+        for with_port in reversed(port_modes(self.entry)) if self.entry.service.persistence_timeout else ():
+            name = f"{'clients' if with_port else 'clients_any'}_{self.number}"
+            fields = target_fields(key.family, with_port=with_port)
+            if with_port and key.family is Family.INET6 and self.has_port_maps:
+                ports = sorted({target_of(key, each)[size:] for each in self.entry.destinations} - {b""})
+                maps += (ClientMap(f"{name}_{int.from_bytes(port[:2])}", fields, port) for port in ports)
+            else:
+                maps.append(ClientMap(name, fields))
+        return maps
 
 
 def place(entry: ServiceEntry, number: int, slots_before: int = 0) -> PlacedService:
@@ -191,18 +216,20 @@ def _add_persistence(placed: PlacedService, built: Objects) -> list[bytes]:
     if service.netmask != HOST_NETMASK[family]:
         client += rule.mask(client_mask(service))
     recall, remember = [], []
-    modes = port_modes(placed.entry)
-    for with_port in reversed(modes):
-        name, target = placed.clients_map(with_port=with_port), target_fields(family, with_port=with_port)
-        built.sets[name] = Set((rule.SOURCE[family],), target, flags=SET_DYNAMIC | SET_TIMEOUT)
-        recall.append(client + _translate(name, family, with_port))
-        update = client + rule.remember_in(name, target, service.persistence_timeout)
+    maps = placed.client_maps()
+    for clients in maps:
+        name, target, port = clients
+        value, with_port = target[:1] if port else target, len(target) > 1
+        built.sets[name] = Set((rule.SOURCE[family],), value, flags=SET_DYNAMIC | SET_TIMEOUT)
+        server = rule.look_up(name) + (rule.append_port(family, port[:2]) if port else b"")
+        recall.append(client + server + rule.translate_destination(family, with_port=with_port))
+        update = client + rule.remember_in(name, value, service.persistence_timeout)
         if placed.renews:  # a connection to a server that is drained must not bring its client back
-            usable, size = f"usable_{name}", rule.length_of(target)
+            usable = f"usable_{name}"
             built.sets[usable] = Set(target)
-            built.elements[usable] = {each: MEMBER for each in sorted(targets(placed)) if len(each) == size}
+            built.elements[usable] = {each: MEMBER for each in sorted(targets(placed)) if clients.takes(each)}
             remember.append(rule.load(*target) + rule.is_in(usable) + update)
-        elif len(modes) == 1:
+        elif len(maps) == 1:
             remember.append(update)
         else:
             servers = (each for each in placed.entry.destinations if bool(each.port) == with_port)

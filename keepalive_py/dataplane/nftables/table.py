@@ -13,7 +13,7 @@ from itertools import chain, count
 from typing import Final
 
 from keepalive_py.dataplane.nftables import services
-from keepalive_py.dataplane.nftables.former_clients import FormerClients
+from keepalive_py.dataplane.nftables.former_clients import Client, FormerClients
 from keepalive_py.dataplane.nftables.reading import Contents, contents_of
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -42,6 +42,7 @@ class ServiceTable(NamedTable):
 
     def __init__(self, namespace: str | None = None) -> None:
         super().__init__(SERVICES_TABLE, namespace)
+        self.is_writer = False  # a reading may then change the table
         self._namespace = namespace
         self._contents = Contents()
         self._is_read = False
@@ -70,7 +71,7 @@ class ServiceTable(NamedTable):
         generation = self.generation()
         if generation == self._generation:
             return self._contents
-        contents = contents_of(self.listing())
+        contents = contents_of(listing := self.listing())
         # A dump can skip elements while the kernel resizes their set: damage counts when it is seen twice.
         for _ in range(MAX_ATTEMPTS):
             if (debris := contents.debris) == NOTHING:
@@ -80,6 +81,8 @@ class ServiceTable(NamedTable):
         used = {placed.number for placed in contents.services.values()}
         self._free_numbers = (number for number in count() if number not in used)
         self._contents, self._generation, self._is_read = contents, generation, True
+        if listing.is_loaded and self.is_writer:
+            self._restore_clients()
         return contents
 
     def remove(self) -> None:
@@ -99,7 +102,8 @@ class ServiceTable(NamedTable):
 
     def modernize(self) -> None:
         """Give the services that an earlier release has written the present rules. Their clients stay."""
-        self.change({key: each.entry for key, each in self.contents.services.items() if not each.renews})
+        found = self.contents.services.items()
+        self.change({key: each.entry for key, each in found if not (each.renews and each.has_port_maps)})
 
     def _change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
         errors: dict[ServiceKey, KernelError] = {}
@@ -120,9 +124,10 @@ class ServiceTable(NamedTable):
     def _commit(self, batch: list[Change]) -> dict[ServiceKey, KernelError]:
         """Apply the changes. A batch that is refused is halved, so that the error stays with its service."""
         contents = self._contents
+        messages = self._encode(batch)
         clients = list(self._encode_former_clients(batch))
         try:
-            self._write([*self._encode(batch), *clients[:MAX_CLIENT_MESSAGES]])
+            self._write([*messages, *clients[:MAX_CLIENT_MESSAGES]])
         except KernelError as error:
             is_stale = error.errno != errno.EMSGSIZE and self.generation() != self._generation
             if len(batch) == 1 or is_stale:
@@ -159,9 +164,35 @@ class ServiceTable(NamedTable):
     def _encode_former_clients(self, batch: list[Change]) -> Iterator[bytes]:
         former = FormerClients(self._namespace)
         for key, new in batch:
-            if new and new.entry.service.persistence_timeout and key not in self._contents.services:
-                for name, clients in former.of(new):
-                    yield from self.codec.add_expiring(name, clients)
+            if new and new.entry.service.persistence_timeout:
+                if (old := self._contents.services.get(key)) is None:
+                    yield from self._encode_clients(new, former.of(new))
+                elif not old.has_port_maps:
+                    yield from self._encode_clients(new, self._read_clients(old.client_maps()[0].name))
+
+    def _read_clients(self, name: str) -> list[Client]:
+        times = dict(self.expirations(name))
+        return [
+            (client, target, times[client])
+            for client, (target, _) in self.elements(name).items()
+            if times.get(client) and isinstance(target, bytes)
+        ]
+
+    def _encode_clients(self, placed: PlacedService, clients: list[Client]) -> Iterator[bytes]:
+        for each in placed.client_maps():
+            own = [(key, to.removesuffix(each.port), left) for key, to, left in clients if each.takes(to)]
+            yield from self.codec.add_expiring(each.name, own)
+
+    def _restore_clients(self) -> None:
+        """Put the present clients in place of those that a saved ruleset has brought."""
+        former = FormerClients(self._namespace)
+        for placed in self._contents.services.values():
+            if (maps := placed.client_maps()) and (clients := former.of(placed)):
+                emptying = [self.codec.flush(each.name) for each in maps]
+                for message in self._encode_clients(placed, clients):
+                    with contextlib.suppress(KernelError):  # one of them has got another server meanwhile
+                        self._write([*emptying, message])
+                        emptying = []
 
     def _encode(self, batch: list[Change]) -> list[bytes]:
         contents, before, after = self._contents, Objects(), Objects()
@@ -169,7 +200,7 @@ class ServiceTable(NamedTable):
             messages = list(self.codec.changes(contents.debris, NOTHING))
             before.add(frame(contents.kinds, contents.renews))
         else:
-            messages = self.codec.replacement()
+            messages = self.replacement()
         kinds = contents.kinds | {kind_of(key) for key, _ in batch}
         after.add(frame(kinds, self._has_persistence(batch)))
         for key, new in batch:
@@ -191,9 +222,9 @@ class ServiceTable(NamedTable):
 
     def _forget_clients(self, placed: PlacedService) -> None:
         """Let the persistent clients of servers that left, or have weight 0, get another server."""
-        targets = services.targets(placed)
-        for with_port in services.port_modes(placed.entry):
-            name = placed.clients_map(with_port=with_port)
+        for clients in placed.client_maps():
+            name, usable = clients.name, filter(clients.takes, services.targets(placed))
+            targets = {target.removesuffix(clients.port) for target in usable}
             for _ in range(MAX_ATTEMPTS):
                 stale = [item for item in self.elements(name).items() if item[1][0] not in targets]
                 if not stale:

@@ -3,28 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.dataplane import IPVS
-from keepalive_py.dataplane.fullnat.snat import SnatDataplane
-from keepalive_py.dataplane.fwmark import FwmarkDataplane
+from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.dataplane.session_rules import TABLES
-from keepalive_py.dataplane.session_rules.writer import RuleWriter, remove_orphaned_guard
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.dataplane.session_rules.writer import RuleWriter
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
-from keepalive_py.system.tasks import cancel_and_wait
 
 CHECK_INTERVAL: Final = 5.0  # s between two comparisons with the kernel
+UNKNOWN: Final = Problem(
+    "session_rules_missing", "the state of the rules for sessions is unknown", remedy="see the log"
+)
+
+
+def needs_rules(config: Config, *, in_ipvs: bool) -> bool:
+    return any(not in_ipvs or vs.syn_proxy or vs.local_address_group for vs in config.virtual_servers)
 
 
 class SessionRules(Component):
@@ -33,17 +34,15 @@ class SessionRules(Component):
     name = "session rules"
 
     def __init__(self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation]) -> None:
-        inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
         self._is_active = False
-        self._wake = asyncio.Event()
-        if isinstance(inner, SnatDataplane) and not inner.in_kernel:
-            self._is_active, inner.on_foreign_change = True, self._wake.set
+        self._condition = Condition()
+        if (layer := snat_layer(dataplane)) is not None and not layer.in_kernel:
+            self._is_active = True
+            layer.on_foreign_change.append(self._condition.wake)
         self._dataplane = dataplane
         self._marks = marks
         self._namespace: str | None = None
         self._writer: RuleWriter | None = None
-        self._problems: list[Problem] = []
-        self._task: asyncio.Task[None] | None = None
 
     async def prepare(self, config: Config) -> None:
         """Write the rules before the first FULLNAT service makes IPVS track the connections of the others."""
@@ -53,27 +52,14 @@ class SessionRules(Component):
     async def configure(self, config: Config) -> None:
         self._namespace = config.global_defs.net_namespace_ipvs
         if self._writer is None:
-            if not self._is_active:
-                return
-            if not self._is_needed(config):
-                await asyncio.to_thread(run_in, self._namespace, remove_orphaned_guard)
+            if not self._is_active or not needs_rules(config, in_ipvs=self._dataplane.name == IPVS):
                 return
             self._writer = RuleWriter(in_ipvs=self._dataplane.name == IPVS)
-            self._task = asyncio.get_running_loop().create_task(self._keep(), name=self.name)
         self._writer.source = config, self._marks()
-        await self._update()
-
-    def _is_needed(self, config: Config) -> bool:
-        """Without virtual servers the tables may be those of another daemon."""
-        services = config.virtual_servers
-        return bool(services) and (
-            self._dataplane.name != IPVS
-            or any(vs.syn_proxy or vs.local_address_group for vs in services)
-            or any(has_table(name, self._namespace) for name in TABLES)
-        )
+        await self._condition.keep(self._update, UNKNOWN, every=CHECK_INTERVAL)
 
     async def close(self, *, keep_table: bool) -> None:
-        await cancel_and_wait([self._task] if self._task else [])
+        await self._condition.end()
         if self._writer is not None:
             await asyncio.to_thread(self._writer.close, keep_table=keep_table)
 
@@ -81,31 +67,9 @@ class SessionRules(Component):
         """Return the state of `syn_proxy`, {} without it."""
         return {} if self._writer is None else self._writer.syn_proxy_status
 
-    def problems(self) -> list[Problem]:
-        return self._problems
-
-    async def _keep(self) -> None:
-        while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL):
-                    await self._wake.wait()
-            self._wake.clear()
-            await self._update()
-
-    async def _update(self) -> None:
+    async def _update(self) -> list[Problem]:
         writer = self._writer
         assert writer is not None
-        with log.guard(self.name):
-            try:
-                timeouts = await self._dataplane.timeouts()
-                with short_switch_interval():
-                    problems = await asyncio.to_thread(
-                        run_in, self._namespace, lambda: writer.update(timeouts)
-                    )
-            except (KeepaliveError, OSError) as error:
-                what = "the state of the rules for sessions is unknown"
-                problems = [Problem("session_rules_missing", what, "", str(error), "see the log")]
-            for problem in problems:
-                if problem not in self._problems:
-                    log.warning(f"{problem}: {problem.remedy}")
-            self._problems = problems
+        timeouts = await self._dataplane.timeouts()
+        with short_switch_interval():
+            return await asyncio.to_thread(run_in, self._namespace, lambda: writer.update(timeouts))

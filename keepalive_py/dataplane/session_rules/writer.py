@@ -25,7 +25,7 @@ from keepalive_py.dataplane.session_rules import (
 from keepalive_py.dataplane.session_rules.timeouts import TCP_SETTINGS
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.errors import KeepaliveError, KernelError
-from keepalive_py.kernel.codecs.nft_objects import TABLE_PERSIST, Objects
+from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.kernel.nft_table import NamedTable
@@ -111,8 +111,8 @@ class RuleWriter:
         self._refusals = {}
         for name, table in self._tables.items():
             try:
-                if name == FLUSH_GUARD and name in self._wanted and table.owner_flags is None:
-                    _take(table)
+                if name == FLUSH_GUARD and name in self._wanted and not (table.owner_flags or table.own()):
+                    raise KernelError("own a table", errno.EOPNOTSUPP)
                 table.keep(self._wanted.get(name, Objects()))
             except (KeepaliveError, OSError) as error:
                 self._refusals[name] = _refusal(name, error)
@@ -148,21 +148,6 @@ class RuleWriter:
                 "counters": syn_proxy.parse_counters((thread_net() / "stat/synproxy").read_text()),
             }
         self.syn_proxy_status = status
-
-
-def remove_orphaned_guard() -> None:
-    """That of a killed daemon would drop the packets to its former services. The kernel protects that of a
-    daemon that runs."""
-    with contextlib.suppress(KeepaliveError, OSError), contextlib.closing(NamedTable(FLUSH_GUARD)) as table:
-        table.remove()
-
-
-def _take(table: NamedTable) -> None:
-    """TABLE_PERSIST is preferred, because nft 1.0.6 garbles the JSON of a table that has just one flag."""
-    if not table.own(TABLE_PERSIST):
-        table.remove()
-        if not table.own():
-            raise KernelError("own a table", errno.EOPNOTSUPP)
 
 
 def _refusal(name: str, error: Exception) -> Problem:

@@ -27,6 +27,8 @@ ADD, UPDATE, DELETE = range(3)  # what a packet does to an element
 SNAT, DNAT = 0, 1
 # The numbers of nft(8) for data types. It needs them to list the sets.
 TYPE_FAMILY, TYPE_INTEGER, TYPE_PORT, TYPE_MARK, TYPE_INTERFACE, TYPE_DIRECTION = 2, 4, 13, 19, 20, 27
+TYPE_INTERFACE_NAME: Final = 41
+NO_INDEX: Final = 1 << 30  # a bit that the index of no interface has
 TYPE_ADDRESS: Final = {Family.INET: 7, Family.INET6: 8}
 STATUS_SNAT: Final = 1 << 4  # IPS_SRC_NAT
 STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
@@ -76,6 +78,9 @@ ENDS: Final = {
 SEQUENCE, TCP_FLAGS = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER), payload(TRANSPORT_HEADER, 13, 1)
 MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
 INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) for key in (4, 5))
+# Rules name interfaces by these. nft(8) lists an index as a name too, but cannot load it while there is no
+# such interface, as at a boot.
+INPUT_NAME, OUTPUT_NAME = (_keyed("meta", key, 16, TYPE_INTERFACE_NAME) for key in (6, 7))
 IS_TRACED, FAMILY, PROTOCOL = (_keyed("meta", key, 1) for key in (12, 15, 16))
 # Of the connection, in whichever direction the packet goes.
 VIRTUAL, SERVER = _addresses(20, 22, ORIGINAL), _addresses(19, 21, REPLY)
@@ -133,9 +138,9 @@ def _has_meta(field: Field, value: int) -> bytes:
     return expression("meta", **dict(field.arguments), dreg=REGISTER) + compare(bytes([value]))
 
 
-def mask(bits: bytes, flips: bytes = b"") -> bytes:
+def mask(bits: bytes, flips: bytes = b"", register: int = REGISTER) -> bytes:
     operands = {"mask": DATA(value=bits), "xor": DATA(value=flips or bytes(len(bits)))}
-    return expression("bitwise", sreg=REGISTER, dreg=REGISTER, len=len(bits), **operands)
+    return expression("bitwise", sreg=register, dreg=register, len=len(bits), **operands)
 
 
 def compare(value: bytes, *, equal: bool = True) -> bytes:
@@ -210,6 +215,11 @@ def translate_destination(family: Family, *, with_port: bool) -> bytes:
     return expression("nat", type=DNAT, family=nft.NFPROTO[family], reg_addr_min=REGISTER, reg_proto_min=port)
 
 
+def append_port(family: Family, port: bytes) -> bytes:
+    """Put a port behind the address that was loaded."""
+    return expression("immediate", dreg=REGISTER + nft.LENGTH[family] // 4, data=DATA(value=port))
+
+
 def translate_source(family: Family) -> bytes:
     return expression("nat", type=SNAT, family=nft.NFPROTO[family], reg_addr_min=REGISTER)
 
@@ -220,7 +230,8 @@ def count_in(name: str) -> bytes:
 
 
 def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
-    """Add what was loaded to a map, or prolong its element."""
+    """Add what was loaded to a map, or prolong its element. nft(8) 1.0.6 aborts when it loads such a rule
+    with a value of more than 16 bytes."""
     return load(*value, register=DATA_REGISTER) + keep_in(name, seconds, DATA_REGISTER)
 
 
@@ -242,13 +253,18 @@ def log_to(group: int) -> bytes:
     return expression("log", group=group.to_bytes(2))
 
 
-def copy_by(family: Family, interfaces: str) -> bytes:
-    """Send a copy of the packet by the interface that a map has for its own."""
-    interface = REGISTER + 4
-    loading = load(DESTINATION[family]) + load(OUTPUT_INTERFACE, register=interface)
-    return (
-        loading + look_up(interfaces, interface) + expression("dup", sreg_addr=REGISTER, sreg_dev=interface)
-    )
+def encode_name(interface: str) -> bytes:
+    return interface.encode(errors="surrogateescape").ljust(OUTPUT_NAME.length, b"\0")
+
+
+def copy_by(family: Family, own: int, other: int) -> bytes:
+    """Send a copy of a packet that leaves by the interface `own` by the `other`. The kernel takes only an
+    index here. It is computed from two numbers that are none, so that nft(8) lists them as numbers."""
+    register = REGISTER + 4
+    loading = load(DESTINATION[family]) + load(OUTPUT_INTERFACE, register=register)
+    for index in (own, other):
+        loading += mask(b"\xff" * 4, struct.pack("=I", index | NO_INDEX), register)
+    return loading + expression("dup", sreg_addr=REGISTER, sreg_dev=register)
 
 
 def _write_payload(field: Field, **checksum: Value) -> bytes:

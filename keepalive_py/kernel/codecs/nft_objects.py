@@ -105,10 +105,12 @@ class Objects:
 
 
 class TableCodec:
-    """Encodes the messages for the table with this name."""
+    """Encodes the messages for the table with this name. In the kernel, the names of its sets end with
+    `suffix`."""
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
         self.name, self._family = name, family
+        self.suffix = ""
         self._table = nft.TABLE_OF(table=name)
 
     def deletion(self) -> list[bytes]:
@@ -120,8 +122,7 @@ class TableCodec:
         return [*self.deletion(), self.creation()]
 
     def creation(self, flags: int | None = None) -> bytes:
-        """The kernel removes a table with TABLE_OWNER when the sender's socket is closed (Linux 5.13), or
-        with TABLE_PERSIST leaves it to the next owner (Linux 6.9)."""
+        """The kernel removes a table with TABLE_OWNER when the sender's socket is closed (Linux 5.13)."""
         return self._message(nft.NEW_TABLE, nft.TABLE_OF(flags=flags))
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
@@ -134,7 +135,7 @@ class TableCodec:
             if new.chains.get(name) != chain:
                 yield self._message(nft.DELETE_RULE, nft.RULE(chain=name), NLM_F_ACK)
         for name in old.sets.keys() - new.sets.keys():
-            yield self._message(nft.DELETE_SET, nft.SET(name=name), NLM_F_ACK)
+            yield self._message(nft.DELETE_SET, nft.SET(name=name + self.suffix), NLM_F_ACK)
         for name in old.chains.keys() - new.chains.keys():
             yield self._message(nft.DELETE_CHAIN, nft.CHAIN(name=name), NLM_F_ACK)
         yield from self._additions(old, new)
@@ -149,7 +150,7 @@ class TableCodec:
             yield self._message(nft.NEW_FLOWTABLE, nft.FLOWTABLE(name=name, hook=hook))
         for name, definition in new.sets.items():
             if name not in old.sets:
-                yield self._message(nft.NEW_SET, nft.SET(name=name) + _encode_set(definition))
+                yield self._message(nft.NEW_SET, nft.SET(name=name + self.suffix) + _encode_set(definition))
                 if definition.flags & SET_ANONYMOUS:
                     yield from self.add_elements(name, later.pop(name))
         for name, chain in new.chains.items():
@@ -158,7 +159,8 @@ class TableCodec:
         # Rules come first: for each new rule the kernel checks all elements of its maps.
         for name, chain in new.chains.items():
             for each in chain.rules if old.chains.get(name) != chain else ():
-                body = nft.RULE(chain=name, expressions=Nested(each), userdata=_comment(digest(each)))
+                expressions = Nested(_with_suffix(each, self.suffix) if self.suffix else each)
+                body = nft.RULE(chain=name, expressions=expressions, userdata=_comment(digest(each)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
         for name, elements in later.items():
             if known := old.elements.get(name):
@@ -193,7 +195,7 @@ class TableCodec:
 
     def flush(self, name: str) -> bytes:
         """Encode the removal of all elements of a set."""
-        return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name), NLM_F_ACK)
+        return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name + self.suffix), NLM_F_ACK)
 
     def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
         frames = map(_around_key, map(len, elements), elements.values())
@@ -201,7 +203,8 @@ class TableCodec:
 
     def _listed(self, kind: int, name: str, items: Sequence[bytes]) -> Iterator[bytes]:
         for start in range(0, len(items), MAX_ELEMENTS):
-            body = nft.ELEMENTS(set=name, elements=Nested(b"".join(items[start : start + MAX_ELEMENTS])))
+            elements = Nested(b"".join(items[start : start + MAX_ELEMENTS]))
+            body = nft.ELEMENTS(set=name + self.suffix, elements=elements)
             yield self._message(kind, body, CREATE if kind == nft.NEW_ELEMENT else NLM_F_ACK)
 
     def dump(self, kind: int, set_name: str | None = None) -> bytes:
@@ -214,6 +217,20 @@ class TableCodec:
 
 def digest(expressions: bytes) -> str:
     return f"{zlib.crc32(expressions):08x}"
+
+
+def _with_suffix(expressions: bytes, suffix: str) -> bytes:
+    """Add a suffix to the names of the sets in a rule."""
+    return b"".join(_expression_with_suffix(raw, suffix) for _, raw in nft.attributes(expressions))
+
+
+@lru_cache(maxsize=256)
+def _expression_with_suffix(raw: bytes, suffix: str) -> bytes:
+    fields = nft.EXPRESSION.read(raw)
+    if (name := text_of(fields["name"])) not in ("lookup", "dynset"):
+        return nft.nest(1, raw)
+    arguments = nft.EXPRESSIONS[name].read(fields["data"])
+    return nft.expression(name, set=text_of(arguments.pop("set")) + suffix, **arguments)
 
 
 def _user_data(kind: int, *parts: bytes | int) -> bytes:

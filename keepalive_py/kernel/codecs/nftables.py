@@ -15,6 +15,9 @@ from keepalive_py.net import Family
 
 TABLE = "keepalive_py"  # of FULLNAT; the names of the others begin with it
 SERVICES_TABLE = "keepalive_py_services"  # of the nftables dataplane
+# nft(8) lists names without quotes, so it reads one that ends with a blank as another name. A saved ruleset
+# therefore never refers to such a table or set, and cannot fail on it.
+PRIVATE = " "
 
 GROUP = 7  # NFNLGRP_NFTABLES: notifications of all changes
 NFPROTO_INET = 1
@@ -58,7 +61,7 @@ class Layout:
         return {self._names[kind]: value for kind, value in attributes(raw) if kind in self._names}
 
 
-TABLE_OF: Final = Layout("table flags")
+TABLE_OF: Final = Layout("table flags use handle")
 CHAIN: Final = Layout("table handle name hook policy use type")
 HOOK: Final = Layout("number priority device")
 RULE: Final = Layout("table chain handle expressions compat position userdata")
@@ -80,6 +83,7 @@ EXPRESSIONS: Final = {
     "ct": Layout("dreg key direction sreg"),
     "dup": Layout("sreg_addr sreg_dev"),
     "dynset": Layout("set set_id op sreg_key sreg_data timeout expr"),
+    "fib": Layout("dreg result flags"),
     "flow_offload": Layout("flowtable"),
     "hash": Layout("sreg dreg len modulus seed offset"),
     "immediate": Layout("dreg data"),
@@ -97,6 +101,12 @@ EXPRESSIONS: Final = {
     "synproxy": Layout("mss wscale flags"),
     "target": Layout("name rev info"),
 }
+
+
+def owned_name(name: str) -> str:
+    """Return the name for a table with an owner: the kernel refuses a whole file that touches one. The table
+    that a saved ruleset creates in its place belongs to nft(8), and ends with it."""
+    return name + PRIVATE
 
 
 def _encode(kind: int, value: int | str | bytes) -> bytes:

@@ -12,7 +12,7 @@ matched with their interface.
 from __future__ import annotations
 
 import errno
-import struct
+import socket
 from ipaddress import ip_address
 from typing import Final
 
@@ -27,11 +27,10 @@ from keepalive_py.system.log import LogOnce
 from keepalive_py.vrrp.interface.wanted import Filters
 
 NO_NF_TABLES = (errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
-VIPS, LINK_LOCAL, VMACS = "vips", "vips_link_local", "vmac_map"
+VIPS, LINK_LOCAL, REDIRECT = "vips", "vips_link_local", "vmac_reports"
 IGMP, ICMPV6 = 2, 58
 SOLICITATION, ADVERTISEMENT = 135, 136  # of neighbours
 MLD: Final = (131, 132, 143)  # report, done, and the report of version 2
-INDEX: Final = struct.Struct("=I")
 
 
 class Firewall:
@@ -73,7 +72,8 @@ class Firewall:
         try:
             if (name, family) not in self.tables:
                 self.tables[name, family] = NamedTable(name, family=NFPROTO[family])
-            self.tables[name, family].keep(wanted)
+            # nft(8) joins the two numbers of `copy_by`: a table that it has loaded could not be saved again.
+            self.tables[name, family].keep(wanted, adopts=False)
         except (KeepaliveError, OSError) as error:
             is_absent = isinstance(error, FeatureMissing) or getattr(error, "errno", 0) in NO_NF_TABLES
             if wanted.chains or not is_absent:
@@ -94,11 +94,11 @@ def _dropping(family: Family, filters: Filters) -> Objects:
     for index, packed, _ in filters.dropped:
         if len(packed) == LENGTH[family]:
             is_scoped = family is Family.INET6 and ip_address(packed).is_link_local
-            name, key = (LINK_LOCAL, packed + INDEX.pack(index)) if is_scoped else (VIPS, packed)
+            name, key = (LINK_LOCAL, packed + _name(index)) if is_scoped else (VIPS, packed)
             table.elements.setdefault(name, {})[key] = MEMBER
     for name, hook, address, interface in (
-        ("in", INPUT, rule.DESTINATION[family], rule.INPUT_INTERFACE),
-        ("out", OUTPUT, rule.SOURCE[family], rule.OUTPUT_INTERFACE),
+        ("in", INPUT, rule.DESTINATION[family], rule.INPUT_NAME),
+        ("out", OUTPUT, rule.SOURCE[family], rule.OUTPUT_NAME),
     ):
         rules = []
         if family is Family.INET6:
@@ -113,18 +113,29 @@ def _dropping(family: Family, filters: Filters) -> Objects:
 def _silent(family: Family, filters: Filters) -> Objects:
     """Add rules that send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements
     for the addresses of that. Switches would otherwise learn the virtual MAC address from a backup."""
-    table, redirect = _dropping(family, filters), rule.copy_by(family, VMACS) + rule.DROP
+    table, redirect = _dropping(family, filters), rule.jump(REDIRECT)
     vmacs, rules = filters.vmacs, [rule.of_protocol(IGMP) + redirect]
     if family is Family.INET6:
         vmacs, rules = filters.vmacs6, [_icmpv6(kind) + redirect for kind in MLD]
         for index, packed, _ in sorted(filters.copies):
-            is_copy = rule.load(rule.OUTPUT_INTERFACE) + rule.compare(INDEX.pack(index))
-            is_copy += rule.load(rule.SOURCE[family]) + rule.compare(packed)
+            is_copy = _leaves_by(index) + rule.load(rule.SOURCE[family]) + rule.compare(packed)
             rules.append(_icmpv6(ADVERTISEMENT) + is_copy + rule.DROP)
-    table.sets[VMACS] = Set((rule.OUTPUT_INTERFACE,), (rule.OUTPUT_INTERFACE,))
-    table.elements[VMACS] = {INDEX.pack(vmac): (INDEX.pack(base), "") for vmac, base in vmacs}
+    table.chains[REDIRECT] = Chain(
+        tuple(_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in sorted(vmacs))
+    )
     table.chains["out"] = Chain((*rules, *table.chains["out"].rules), table.chains["out"].hook)
     return table
+
+
+def _leaves_by(index: int) -> bytes:
+    return rule.load(rule.OUTPUT_NAME) + rule.compare(_name(index))
+
+
+def _name(index: int) -> bytes:
+    try:
+        return rule.encode_name(socket.if_indextoname(index))
+    except OSError:  # it has just been deleted, which causes another pass
+        return rule.encode_name(f"deleted:{index}"[:15])
 
 
 def _icmpv6(kind: int) -> bytes:

@@ -118,6 +118,8 @@ def _nftables() -> Iterator[tuple[str, object]]:
         table = f"nft {each['family']} {_table(each)}"
         if _table(each) == SERVICES_TABLE:
             continue
+        if kind == "table":  # nft 1.0.6 prints any word for a single flag
+            each["flags"] = "flags" in each
         if kind == "rule":
             rules[f"{table} rules {each['chain']}"].append(json.dumps(each["expr"]))
             continue

@@ -115,7 +115,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "kernel/bpf/syscall.py", "kernel/namespaces.py", "probing/connection.py", "probing/ring.py",
         "system/atomic_write.py", "system/background.py", "system/forked.py", "system/gc_control.py",
         "system/identity.py", "system/process.py", "track_file/inotify.py", "vrrp/event_loop.py",
-        "vrrp/process.py", "vrrp/scheduling.py",
+        "vrrp/process.py", "vrrp/scheduling.py", "kernel/iptables_legacy.py",
         "client_address/component.py", "probing/calculator.py", "probing/child_end.py",
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",
     }  # fmt: skip

@@ -1,0 +1,139 @@
+"""Removes from our nf_tables tables what the configuration does not have.
+
+An earlier process may have left it, or a saved ruleset has brought it back, at a boot or while we run. A
+table that is in use is kept exact by its own component.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks import session_replication
+from keepalive_py.config.blocks.flowtable import flowtable_of
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane import IPVS, NFTABLES, session_rules
+from keepalive_py.dataplane.access import table as access
+from keepalive_py.dataplane.access.policy import Policies
+from keepalive_py.dataplane.claims import EVERYTHING
+from keepalive_py.dataplane.fwmark import snat_layer
+from keepalive_py.dataplane.layer import Layer
+from keepalive_py.dataplane.nftables import FLOW_TABLE
+from keepalive_py.dataplane.session_rules.component import needs_rules
+from keepalive_py.dataplane.table_managers import OURS, find_conflicts
+from keepalive_py.dataplane.writer import TableWriter
+from keepalive_py.kernel import nft_inventory
+from keepalive_py.kernel.codecs.nftables import PRIVATE, SERVICES_TABLE
+from keepalive_py.kernel.nft_inventory import MARK_CHAINS, OwnTable
+from keepalive_py.plan.steps import DeleteService
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
+
+CHECK_INTERVAL: Final = 5.0  # s
+FAILURE: Final = Problem(
+    "leftover_rules", "cannot remove nftables rules that are not configured", remedy="see `nft list tables`"
+)
+
+
+def _needs(config: Config, *, in_ipvs: bool) -> dict[str, object]:
+    """Return for each table whether the configuration may need it."""
+    replication = session_replication.session_replication_of(config.extensions)
+    return {
+        SERVICES_TABLE: config.virtual_servers and not in_ipvs,
+        FLOW_TABLE: config.virtual_servers and not in_ipvs and flowtable_of(config.extensions),
+        session_replication.TABLE: replication,
+        **dict.fromkeys(session_rules.TABLES, needs_rules(config, in_ipvs=in_ipvs)),
+        session_rules.FLUSH_GUARD.removesuffix(PRIVATE): False,  # that of 0.3.0 outlives its daemon
+        access.TABLE: Policies(config).guarded,
+    }
+
+
+class Leftovers(Component):
+    """The component. Without `balances`, as with --vrrp, the tables are those of another daemon."""
+
+    name = "leftovers"
+
+    def __init__(self, writer: TableWriter, *, balances: bool) -> None:
+        self._writer, self._condition = writer, Condition()
+        self._is_active = False
+        if balances and (layer := snat_layer(writer.dataplane)) is not None:
+            self._is_active = True
+            layer.on_foreign_change.append(self._condition.wake)
+        self._config = Config()
+        self._unneeded: set[str] = set()
+        self._generation = -1  # of the kernel's tables at the last search
+
+    async def prepare(self, config: Config) -> None:
+        await self._condition.pause()
+        if self._is_active and config.virtual_servers:
+            self._claim_services()
+
+    async def configure(self, config: Config) -> None:
+        if self._is_active:
+            needs = await asyncio.to_thread(_needs, config, in_ipvs=self._writer.dataplane.name == IPVS)
+            self._config, self._generation = config, -1
+            self._unneeded = {name for name, is_needed in needs.items() if not is_needed}
+            every = CHECK_INTERVAL if config.virtual_servers else None
+            await self._condition.keep(self._remove, FAILURE, every=every)
+
+    async def release(self, *, keep_table: bool) -> None:
+        await self._condition.end()
+
+    async def close(self, *, keep_table: bool) -> None:
+        await self._condition.end()
+
+    def _claim_services(self) -> bool:
+        """Unlike IPVS, the table of the nftables dataplane has no services of others. Return whether the
+        writer has to remove any."""
+        mirror = self._writer.mirror
+        unknown = mirror.entries.keys() - mirror.owned if self._writer.dataplane.name == NFTABLES else ()
+        mirror.owned.update(dict.fromkeys(unknown))
+        return bool(unknown)
+
+    async def _remove(self) -> None:
+        writer, namespace = self._writer, self._config.global_defs.net_namespace_ipvs
+        generation = nft_inventory.generation(namespace)
+        if generation in (None, self._generation) or await self._may_be_anothers():
+            return
+        await writer.wait_synced()
+        if self._claim_services():
+            writer.mark_all_dirty()
+            await writer.wait_synced()
+        async with writer.paused():
+            ruled = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
+            if gone := set(ruled).difference(writer.mirror.entries, writer.mirror.owned):
+                await writer.dataplane.apply([DeleteService(key) for key in gone])
+        tables = await asyncio.to_thread(self._find_tables)
+        # Not in the thread, which would go on while a reload begins to use one of them.
+        for table in sorted(tables, key=lambda each: each.name == access.TABLE):
+            if not self._is_in_use(table):
+                nft_inventory.remove([table], namespace)
+                log.info(f"Removed the nftables table {table}, which the configuration does not need")
+        self._generation = -1 if tables or generation is None else generation
+
+    async def _may_be_anothers(self) -> bool:
+        """A daemon with virtual servers has no other beside it that uses nftables: see `claims`."""
+        settings = self._config.global_defs
+        return not self._config.virtual_servers and bool(
+            settings.instance
+            or await asyncio.to_thread(find_conflicts, EVERYTHING, settings.net_namespace_ipvs, only=OURS)
+        )
+
+    def _find_tables(self) -> list[OwnTable]:
+        settings = self._config.global_defs
+        namespace = settings.net_namespace_ipvs
+        tables = [each for each in nft_inventory.named(namespace) if each.name in self._unneeded]
+        if self._generation == -1:  # this reads the chains of the host's tables
+            in_use = settings.nftables_ipvs if self._writer.dataplane.supports_fwmarks else None
+            tables += (each for each in nft_inventory.signed(MARK_CHAINS, namespace) if each.name != in_use)
+        return tables
+
+    def _is_in_use(self, table: OwnTable) -> bool:
+        """The lists stay as long as a service of theirs that is not ours."""
+        if table.name != access.TABLE:
+            return False
+        mirror, namespace = self._writer.mirror, self._config.global_defs.net_namespace_ipvs
+        others = access.guarded_services(namespace).difference(mirror.owned)
+        return bool(access.existing(others, mirror.present, namespace))

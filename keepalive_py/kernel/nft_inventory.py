@@ -1,0 +1,68 @@
+"""Finds and removes our nf_tables tables, whichever process or saved ruleset has made them. The calls block,
+and raise KeepaliveError and OSError."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from keepalive_py.errors import FeatureMissing, KernelError
+from keepalive_py.kernel.codecs import nftables as nft
+from keepalive_py.kernel.codecs.nft_objects import TABLE_OWNER, TableCodec, decode_comment
+from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family
+
+FAMILIES: Final = {nft.NFPROTO_INET: "inet", nft.NFPROTO[Family.INET]: "ip", nft.NFPROTO[Family.INET6]: "ip6"}
+MARK_CHAINS: Final = frozenset({"in"})
+VRRP_CHAINS: Final = frozenset({"in", "out", "vmac_reports"})
+DIGEST: Final = re.compile("[0-9a-f]{8}")
+
+
+class OwnTable(NamedTuple):
+    name: str
+    family: int = nft.NFPROTO_INET
+
+    def __str__(self) -> str:
+        return f"{FAMILIES[self.family]} {self.name}"
+
+
+def generation(namespace: str | None) -> int | None:
+    """Return the number that each transaction raises; None where nf_tables is missing or forbidden."""
+    try:
+        with contextlib.closing(NfTables(namespace)) as kernel:
+            return kernel.generation()
+    except (FeatureMissing, KernelError):
+        return None
+
+
+def named(namespace: str | None) -> list[OwnTable]:
+    """Return the tables that have our name. Those with an owner are left out, because they end with it."""
+    with contextlib.closing(NfTables(namespace)) as kernel:
+        found = kernel.table_flags().items()
+    return [OwnTable(name) for name, flags in found if name.startswith(nft.TABLE) and not flags & TABLE_OWNER]
+
+
+def signed(chains: frozenset[str], namespace: str | None) -> Iterator[OwnTable]:
+    """Yield our tables among those that the configuration names, as it does for keepalived. They have no
+    other chains than these, and a digest as the comment of each rule."""
+    with contextlib.closing(NfTables(namespace)) as kernel:
+        found = [
+            OwnTable(name, family) for family in nft.NFPROTO.values() for name in kernel.table_flags(family)
+        ]
+    for each in found:
+        with contextlib.closing(NamedTable(each.name, namespace, each.family)) as table:
+            if all(
+                nft.text_of(chain["name"]) in chains for chain in table.describe(nft.GET_CHAIN, nft.CHAIN)
+            ):
+                comments = list(map(decode_comment, table.describe(nft.GET_RULE, nft.RULE)))
+                if comments and all(map(DIGEST.fullmatch, comments)):
+                    yield each
+
+
+def remove(tables: Iterable[OwnTable], namespace: str | None) -> None:
+    """Remove them in one transaction."""
+    with contextlib.closing(NfTables(namespace)) as kernel:
+        kernel.transact([message for each in tables for message in TableCodec(*each).deletion()])
