@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -23,7 +24,7 @@ from keepalive_py.client_address.state import ModuleState, health_of, inspect
 from keepalive_py.client_address.statistics import warnings
 from keepalive_py.client_address.verify import InNamespace, verify
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.toa import Toa, ToaModule
+from keepalive_py.config.blocks.toa import SourceKind, Toa, ToaModule
 from keepalive_py.config.model import Config
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.kernel.address_ownership import boot_id
@@ -221,7 +222,9 @@ class ModuleKeeper(Component):
             self._loader.load(module.config)
         except ModuleRefused as refused:
             interval = min(MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL * 2**failures)
-            self._failures[module.name] = (failures + 1, now + interval)
+            source = module.config.module_source
+            if source.kind is not SourceKind.FILE or os.path.exists(source.name):  # else a retry is free
+                self._failures[module.name] = (failures + 1, now + interval)
             return dataclasses.replace(inspect(module, self._loader.ours), error=str(refused))
         self._failures.pop(module.name, None)
         self._programs[module.name] = module.config
