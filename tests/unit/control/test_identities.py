@@ -96,6 +96,8 @@ async def listeners(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
     made = Listeners()
     monkeypatch.setattr(server, "RESOURCES", tuple(map(made.noting, RESOURCES)))
     monkeypatch.setattr(application, "REFUSAL_DELAY", 0.0)
+    # A response that happened to be slow would be shared, and the next request would not reach its resource.
+    monkeypatch.setattr("keepalive_py.control.http.response_cache.MIN_COST", float("inf"))
     tokens = tmp_path / "tokens"
     tokens.write_text(f"grafana read-only {READER}\nalice operator {OPERATOR}\n")
     tokens.chmod(0o600)
