@@ -10,6 +10,7 @@ from typing import Final
 
 from keepalive_py.announcer.vips import Target, Vip
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.decision import sorry_weight
 from keepalive_py.health.eligibility import ServiceStatus, Tristate
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -58,7 +59,7 @@ class ServiceStatusReader:
 
     def _service(self, target: Target) -> ServiceStatus:
         service = self._services[target.index]
-        quorum = service.quorum_up or (self._sorry_counts and service.sorry_in_use)
+        quorum = service.is_up or (self._sorry_counts and bool(sorry_weight(service)))
         return ServiceStatus(
             str(target.key), quorum, self._is_checked(target.index, service), self._is_in_table(target)
         )

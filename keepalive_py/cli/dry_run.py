@@ -16,6 +16,7 @@ from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
 from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.namespaces import run_in
@@ -86,7 +87,11 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         services, _events = start(config, time.monotonic())
         marks = allocate(config, NO_MARKS, have) if dataplane.supports_fwmarks else NO_MARKS
         want = desired(
-            config, services, holds=dataplane.service_options, marks=marks, dataplane=dataplane.name
+            config,
+            map(decide, services),
+            holds=dataplane.service_options,
+            marks=marks,
+            dataplane=dataplane.name,
         )
         unmet = await dataplane.unmet_requirements(want)
         return diff(want, have, owned=frozenset()), unmet + nat_requirements(config, dataplane.name)

@@ -252,7 +252,10 @@ def _is_same_service(main: Draft | KnownBlock, side: Draft) -> bool:
 def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
     own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     for name in side.written:
-        if name in own:
+        if name == "backup_servers":
+            for server in servers:
+                server.values.setdefault(name, []).extend(_moved_backups(side, server))
+        elif name in own:
             for server in servers:
                 server.values[name] = side.values[name]
                 server.written[name] = side.written[name]
@@ -267,6 +270,13 @@ def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
             )
 
 
+def _moved_backups(side: Draft, service: Draft) -> Iterator[Draft]:
+    """Yield copies of the side file's backups, for a virtual server of the main file."""
+    for backup in side.values["backup_servers"]:
+        assert backup.where is not None
+        yield RepeatedServer(backup, backup.context.server, backup.title, backup.where).draft(service)
+
+
 def _forward_by_fullnat(service: Draft) -> None:
     """Set FNAT for the service and for its real servers without `lvs_method`."""
     service.values["forwarding"] = Forwarding.FNAT
@@ -274,7 +284,7 @@ def _forward_by_fullnat(service: Draft) -> None:
     service.values["real_servers"] = servers = [
         server.draft(service) if isinstance(server, RepeatedServer) else server for server in servers
     ]
-    for server in servers:
+    for server in (*servers, *service.values.get("backup_servers", ())):
         if "forwarding" not in server.written:
             server.values["forwarding"] = Forwarding.FNAT
 
@@ -339,7 +349,11 @@ def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildC
         local_groups=values.get("local_address_groups", {}),
         allow_lists={name: bool(each.entries) for name, each in values.get("allow_lists", {}).items()},
         deny_lists=frozenset(values.get("deny_lists", ())),
-        service_defaults={**defaults, "allow_empty": global_defs.allow_empty},
+        service_defaults={
+            **defaults,
+            "allow_empty": global_defs.allow_empty,
+            "moves_flows": global_defs.lvs_move_flows,
+        },
         server_defaults={**defaults, "log_all_failures": global_defs.checker_log_all_failures},
     )
 
@@ -393,7 +407,7 @@ def scripts_of(config: Config, known: KnownBlocks | None = None) -> Iterator[Scr
 
 
 def service_scripts(service: VirtualServer) -> Iterator[Script]:
-    yield from _present(service.quorum_up, service.quorum_down)
+    yield from _present(service.quorum_up, service.quorum_down, service.failover_up, service.failover_down)
     for server in service.real_servers:
         yield from _present(server.notify_up, server.notify_down)
         for check in server.checks:

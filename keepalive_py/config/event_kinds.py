@@ -15,5 +15,6 @@ EVENT_KINDS: Final = (
     "sorry_server_out", "step_refused", "still_exported", "uplink_degraded", "uplink_down", "uplink_up",
     "uplinks_back", "uplinks_degraded", "uplinks_lost", "vip_adopted", "vip_announced", "vip_draining",
     "vip_drifted", "vip_not_announced", "vip_repaired", "vip_withdrawn", "vrrp_advert_refused",
-    "vrrp_state", "weight_changed", "withdrawal_confirmed", "session_down", "session_up",
+    "vrrp_state", "weight_changed", "withdrawal_confirmed", "session_down", "session_up", "failover",
+    "failback",
 )  # fmt: skip

@@ -72,6 +72,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "service_servers_kept_despite_failure": (GAUGE, "Failed real servers that depool_threshold keeps."),
     "service_servers_suppressed": (GAUGE, "Real servers removed for flapping (damping_half_life)."),
     "service_sorry_server_in_use": (GAUGE, "Whether the sorry server gets the connections."),
+    "service_backups_in_use": (GAUGE, "1 for a virtual server whose backup servers get connections."),
     "service_connections_total": (COUNTER, "Connections scheduled by the virtual server."),
     "service_packets_total": (COUNTER, "Packets of the virtual server, by direction."),
     "service_bytes_total": (COUNTER, "Bytes of the virtual server, by direction."),
@@ -352,6 +353,8 @@ def service_metrics(out: Exposition, row: Json) -> None:
             out.add("service_servers_kept_despite_failure", row["guards"]["kept_despite_failure"], labels)
         if row["guards"] and row["guards"]["damping_half_life"]:
             out.add("service_servers_suppressed", row["guards"]["suppressed"], labels)
+        if row["tier"] in ("backup", "both"):
+            out.add("service_backups_in_use", 1, labels)
         if row["sorry_server"] is not None:
             out.add("service_sorry_server_in_use", row["sorry_server"]["in_use"], labels)
         counter_metrics(out, "service", row["counters"], labels)

@@ -284,6 +284,7 @@ def count_servers(services: list[ServiceState], emptied_by_override: int) -> Jso
             "total": len(services),
             "with_quorum": sum(service.quorum_up for service in services),
             "suspended": sum(service.suspended for service in services),
+            "with_backups": sum(service.reported_tier.has_backups for service in services),
             "emptied_by_override": emptied_by_override,
         },
         "servers": {

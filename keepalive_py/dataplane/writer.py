@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Itera
 from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.drift import Drift, ReportDrift
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.step_error_log import StepErrorLog
@@ -52,6 +51,7 @@ class TableMirror:
         self.entries: Table = {}
         self.owned: dict[ServiceKey, None] = {}
         self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
+        self.reorder: Callable[[Table, Table], list[Step]] = lambda want, have: []
         self.sent = 0  # steps since the start
 
     @property
@@ -83,7 +83,8 @@ class TableMirror:
         """Make these services as desired, and return the number of refused steps."""
         self.owned.update(dict.fromkeys(desired))
         present = {key: entry for key in desired if (entry := self.entries.get(key)) is not None}
-        return await self._apply(diff(desired, present))
+        refused = await self._apply(diff(desired, present))
+        return refused + await self._apply(self.reorder(desired, self.entries))
 
     async def remove(self, keys: Iterable[ServiceKey]) -> int:
         """Delete services, and return the number of refused steps."""
@@ -288,15 +289,9 @@ class TableWriter:
         self.dirty.clear()
         self.read_timer.start_retry()
 
-    def _wanted(self, indexes: Iterable[int] | None) -> Iterator[Table]:
-        withheld = self.withheld()
-        for part in self.desired(indexes):
-            emptied = {key: replace(part[key], destinations={}) for key in part if key in withheld}
-            yield part | emptied if emptied else part
-
     async def _sync_dirty(self) -> None:
         dirty, self.dirty = self.dirty, set()
-        for part in self._wanted(dirty) if dirty else ():
+        for part in self.desired(dirty) if dirty else ():
             if refused := await self.mirror.sync(part):
                 self.refused += refused
                 self.read_timer.start_retry()
@@ -310,7 +305,7 @@ class TableWriter:
         self.refused = 0
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
-        for part in self._wanted(None):
+        for part in self.desired(None):
             keys |= part.keys()
             batch |= part
             if len(batch) >= getattr(self.dataplane, "min_batch", 1):

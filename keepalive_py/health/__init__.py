@@ -4,8 +4,9 @@
 |---|---|
 | `verdict` | the result of one probe, and the reasons of changes |
 | `checker_state` | the state machine of one check |
-| `service_state` | one virtual server with its real servers, and the pool derived from them |
-| `quorum` | gaining and losing the quorum, the swap with the sorry server |
+| `service_state` | one virtual server with its real servers |
+| `decision` | who serves: the weight of each server, and the reason |
+| `quorum` | gaining and losing the quorum, the events of a change of tier |
 | `membership` | from the state of a server to its place in the pool, through the guards |
 | `guards.depool`, `guards.damping`, `guards.slow_start` | the guards, each off unless configured |
 | `report` | applies one verdict |
@@ -17,7 +18,7 @@
 
 The daemon calls `start`, then `report` with every verdict, `addresses_changed` when addresses of this
 host change, `reload`, `stop`. Each returns events in order. The pool of a virtual server is then
-`ServiceState.weights()` and `sorry_weight()`, which `plan` turns into a table. The caller of `start`
+`decision.decide`, which `plan` turns into a table. The caller of `start`
 owns the state objects; only these functions change them, in one thread.
 
 The state does not depend on replies of the kernel: a step that failed is retried by the next

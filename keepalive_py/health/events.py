@@ -22,6 +22,7 @@ Event
 │   ├── ServerRemoved          no longer configured
 │   └── ServerWithdrawn        taken out by a reload or by stopping
 ├── QuorumGained, QuorumLost
+├── Failover, Failback         the backup servers begin and cease to serve
 ├── SorryServerIn, SorryServerOut, PoolRestored, PoolEmptied
 ├── GroupMemberAdded, GroupMemberRemoved
 └── ServiceRemoved, ServiceWithdrawn
@@ -180,6 +181,20 @@ class QuorumGained(Event):
 class QuorumLost(Event):
     weight: int
     initial: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failover(Event):
+    """`usable` of the `size` primaries can serve."""
+
+    usable: int
+    size: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failback(Event):
+    usable: int
+    size: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,8 +16,9 @@ from keepalive_py.config.model import (
 )
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.decision import before_override
 from keepalive_py.health.events import Event, ServerUp, ServerWithdrawn, ServiceRemoved, ServiceWithdrawn
-from keepalive_py.health.quorum import initial_quorum
+from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.suspension import is_suspended
 from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
@@ -25,6 +26,11 @@ from keepalive_py.net import Address
 
 Known = Callable[[RealServer, CheckConfig], Verdict | None]
 Recall = Callable[[ServiceState, float], None]
+Assign = Callable[[ServiceState], None]
+
+
+def no_overrides(service: ServiceState) -> None:
+    """Leave the servers without overrides."""
 
 
 def nothing_known(rs: RealServer, check: CheckConfig) -> None:
@@ -45,6 +51,7 @@ class StartContext:
     known: Known
     fresh: bool
     recall: Recall = nothing_recalled
+    assign: Assign = no_overrides
 
 
 def start(
@@ -53,14 +60,15 @@ def start(
     present: AbstractSet[Address] = frozenset(),
     known: Known = nothing_known,
     recall: Recall = nothing_recalled,
+    assign: Assign = no_overrides,
 ) -> tuple[list[ServiceState], list[Event]]:
     """Return the initial state of every virtual server, in file order, and its events.
 
     Servers without alpha start alive. `present` are the addresses of this host, for ha_suspend.
     `known` returns the verdict of a check if it is known already (a file, a BFD session). `recall`
-    restores the state from before a restart (`SavedState.restore`).
+    restores the state from before a restart (`SavedState.restore`). `assign` gives servers their overrides.
     """
-    context = StartContext(config, now, present, known, fresh=True, recall=recall)
+    context = StartContext(config, now, present, known, fresh=True, recall=recall, assign=assign)
     services: list[ServiceState] = []
     events: list[Event] = []
     for vs in config.virtual_servers:
@@ -81,6 +89,7 @@ def new_service(vs: VirtualServer, context: StartContext) -> ServiceState:
     """Return the state of a virtual server that was not configured before."""
     service = ServiceState(vs, members_of(vs, context.config), context.now)
     service.put(new_server(service, rs, context) for rs in vs.real_servers)
+    context.assign(service)
     context.recall(service, context.now)
     service.suspended = is_suspended(service, context.present)
     return service
@@ -109,7 +118,7 @@ def begin(service: ServiceState, defs: GlobalDefs, now: float, reason: Reason) -
     events: list[Event] = []
     if defs.rs_init_notifies:
         events += initial_notices(service, service.servers, now, reason)
-    return events + initial_quorum(service, now, reason, sorry_in_use=False)
+    return events + update_quorum(service, now, reason, initial=True)
 
 
 def initial_notices(
@@ -136,7 +145,7 @@ def remove(service: ServiceState, now: float) -> list[Event]:
 
 def withdraw(service: ServiceState, server: ServerState, now: float) -> list[Event]:
     """Return the event of a reload that removes the server from the pool, if it is in the pool."""
-    if service.pool_weight(server) is None:
+    if before_override(service, server, service.reported_tier)[1] is None:
         return []
     return [
         ServerWithdrawn(

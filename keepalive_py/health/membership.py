@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from keepalive_py.health.decision import scaled_weight, tier_of
 from keepalive_py.health.events import (
     Event,
     ServerDown,
@@ -24,6 +25,7 @@ from keepalive_py.health.events import (
     SlowStart,
 )
 from keepalive_py.health.guards import damping, depool, slow_start
+from keepalive_py.health.override import Overrides
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 from keepalive_py.health.verdict import Reason
@@ -54,8 +56,10 @@ def on_up(service: ServiceState, server: ServerState, now: float) -> list[Event]
     if server.held:
         server.change(held=False)
         return [ServerReleased(at=now, reason=Reason.RECOVERED, vs=service.vs, rs=server.rs)]
-    if damping.must_suppress(server, service.vs.damping_half_life, now) and not _is_short(service):
-        return _suppress(service, server, now)
+    if damping.must_suppress(server, service.vs.damping_half_life, now):
+        events = _suppress(service, server, now)
+        if not _is_needed(service, server):
+            return events
     return [*_join(service, server, now, Reason.RECOVERED), *release_held(service, now)]
 
 
@@ -65,13 +69,28 @@ def unsuppress_spares(service: ServiceState, now: float) -> list[Event]:
     if not half_life:
         return []
     events: list[Event] = []
-    spares = [server for server in service.servers if server.suppressed and server.alive and server.weight]
-    spares.sort(key=lambda server: damping.penalty(server, half_life, now))
+    spares = [server for server in service.servers if server.suppressed and server.alive]
+    spares.sort(key=lambda server: (server.rs.is_backup, damping.penalty(server, half_life, now)))
     for server in spares:
-        if not _is_short(service):
-            break
-        events += _join(service, server, now, Reason.NEEDED)
+        if _is_needed(service, server):
+            events += _join(service, server, now, Reason.NEEDED)
     return events
+
+
+def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -> None:
+    """Give each server its override, as of the Unix time `wall`. `settle` follows in a running service."""
+    for server in service.servers:
+        override = overrides.of(service.vs, server.rs.endpoint)
+        if override is not None or server.override is not None:
+            server.set_override(
+                override, is_grace_over=override is not None and wall >= override.ends_flows_at
+            )
+
+
+def settle(service: ServiceState, now: float, reason: Reason) -> list[Event]:
+    """Let guards, quorum and tier follow a change in the number of usable servers."""
+    events = [*unsuppress_spares(service, now), *release_held(service, now)]
+    return events + update_quorum(service, now, reason)
 
 
 def tick(service: ServiceState, now: float) -> tuple[bool, Sequence[Event]]:
@@ -85,8 +104,7 @@ def tick(service: ServiceState, now: float) -> tuple[bool, Sequence[Event]]:
         if server.suppressed and damping.is_over(server, service.vs.damping_half_life, now):
             events += _unsuppress(service, server, now, Reason.DAMPING_OVER)
     if any(isinstance(event, ServerUp) for event in events):
-        events += release_held(service, now)
-        events += update_quorum(service, now, Reason.DAMPING_OVER)
+        events += settle(service, now, Reason.DAMPING_OVER)
     return changed or bool(events), events
 
 
@@ -145,11 +163,13 @@ def _join(service: ServiceState, server: ServerState, now: float, reason: Reason
 def _slow(service: ServiceState, server: ServerState, now: float) -> SlowStart:
     return SlowStart(
         at=now, reason=Reason.SLOW_START, vs=service.vs, rs=server.rs,
-        weight=service.scaled(server), over=server.share == FULL,
+        weight=scaled_weight(server), over=server.share == FULL,
     )  # fmt: skip
 
 
-def _is_short(service: ServiceState) -> bool:
-    """Return whether the pool, without held servers, is empty or below its depool_threshold."""
-    usable = sum(server.serving and not server.held and server.weight > 0 for server in service.servers)
-    return usable < max(1, depool.needed(service.vs))
+def _is_needed(service: ServiceState, spare: ServerState) -> bool:
+    """Return whether a suppressed server has to serve: without held servers the pool is empty or below its
+    depool_threshold, and no backups stand in."""
+    if not spare.permitted_weight or tier_of(service).has_backups:
+        return False
+    return service.primaries < (1 if spare.rs.is_backup else max(1, depool.needed(service.vs)))

@@ -6,7 +6,7 @@
 | DISABLE | removed from the pool and from the kernel's table |
 | WEIGHT | that weight |
 
-Overrides do not change health: checks continue, the quorum counts the server as before, and there are
+Overrides do not change health: checks continue, the quorum counts the server as before, and it causes
 no notifications. An override never adds a server to the pool that is down.
 
 An override is for one virtual server or all of them, and for one port or every port. The most specific
@@ -16,19 +16,15 @@ one applies: virtual server and port, virtual server, port, address alone.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
 from typing import Any, Final
 
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.service_state import MAX_WEIGHT, ServerState, ServiceState
 from keepalive_py.net import Endpoint
 
 Key = tuple[str, str]
-Weights = Mapping[Endpoint, int | None]  # None: not in the pool
-
-NO_OVERRIDES: Final[Weights] = {}
 
 
 class Action(enum.Enum):
@@ -118,33 +114,14 @@ class Overrides:
 
     def of(self, vs: VirtualServer, endpoint: Endpoint) -> Override | None:
         """Return the most specific override for the server."""
+        if not self.by_key:
+            return None
         name, with_port, alone = vs_name(vs), str(endpoint), str(endpoint.address)
         for key in ((name, with_port), (name, alone), ("", with_port), ("", alone)):
             override = self.by_key.get(key)
             if override is not None:
                 return override
         return None
-
-    def weights(self, service: ServiceState, udp_at: float | None = None) -> Weights:
-        """Return the weights that overrides give to servers in the pool. A server that is down has one only
-        if it is to lose its clients. `udp_at` is the present time, for a service of UDP."""
-        if not self.by_key:
-            return NO_OVERRIDES
-        weights: dict[Endpoint, int | None] = {}
-        ended: dict[Endpoint, None] = {}
-        for server in service.servers:
-            override = self.of(service.vs, server.rs.endpoint)
-            if override is None or (weight_of(override) and not changes(service, server, override)):
-                continue
-            weights[server.rs.endpoint] = weight_of(override)
-            if udp_at is not None and override.action is Action.DRAIN and udp_at >= override.ends_flows_at:
-                ended[server.rs.endpoint] = None
-        return weights | ended if ended and usable(service, weights) else weights
-
-    def drains(self, service: ServiceState) -> bool:
-        """Return whether a server of the service is drained."""
-        overrides = (self.of(service.vs, server.rs.endpoint) for server in service.servers)
-        return any(override is not None and override.action is Action.DRAIN for override in overrides)
 
     def in_grace(self, at: float) -> list[Override]:
         """Return the drains that have not ended their flows of UDP yet."""
@@ -160,24 +137,8 @@ class Overrides:
         return min((time for time in times if time), default=None)
 
 
-def weight_of(override: Override) -> int | None:
-    return {Action.DRAIN: 0, Action.DISABLE: None, Action.WEIGHT: override.weight}[override.action]
-
-
-def changes(service: ServiceState, server: ServerState, override: Override) -> bool:
-    """Return whether the override has an effect now. A server that is down and has weight 0
-    (inhibit_on_failure) can only be disabled."""
-    weight = service.pool_weight(server)
-    if weight is None:
-        return False
-    serves = weight > 0 or (server.alive and not service.sorry_in_use)
-    return serves or override.action is Action.DISABLE
-
-
-def usable(service: ServiceState, weights: Weights) -> int:
-    """Return how many servers get new connections under these weights."""
-    if service.sorry_in_use:
-        return 1
-    return sum(
-        bool(weights.get(server.rs.endpoint, service.pool_weight(server))) for server in service.servers
-    )
+def permitted_weight(override: Override | None, weight: int) -> int:
+    """Return the weight of a healthy server under its override."""
+    if override is None:
+        return weight
+    return override.weight if override.action is Action.WEIGHT else 0

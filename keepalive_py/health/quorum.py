@@ -1,4 +1,4 @@
-"""Update the quorum of one virtual server, with hysteresis. Pure.
+"""Update the quorum of one virtual server, with hysteresis, and report changes of its tier. Pure.
 
 | quorum | condition on the alive weight S | result |
 |---|---|---|
@@ -11,8 +11,11 @@ A virtual server whose weights are all 0 never has quorum. keepalived.conf(5), `
 
 from __future__ import annotations
 
+from keepalive_py.health.decision import tier_of
 from keepalive_py.health.events import (
     Event,
+    Failback,
+    Failover,
     PoolEmptied,
     PoolRestored,
     QuorumGained,
@@ -20,7 +23,7 @@ from keepalive_py.health.events import (
     SorryServerIn,
     SorryServerOut,
 )
-from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.service_state import ServiceState, Tier
 from keepalive_py.health.verdict import Reason
 
 
@@ -40,48 +43,34 @@ def still_has(service: ServiceState) -> bool:
     return service.alive_weight >= max(1, vs.quorum - vs.hysteresis)
 
 
-def update_quorum(service: ServiceState, now: float, reason: Reason) -> list[Event]:
-    """Compare the alive weight with the quorum; swap pool and sorry server if the quorum changed."""
-    if has_lost(service):
-        return _lose(service, now, reason)
-    if has_gained(service):
-        return _gain(service, now, reason, sorry_in_use=service.sorry_in_use)
-    return []
+def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial: bool = False) -> list[Event]:
+    """Compare the alive weight with the quorum, and the tier with the one that was reported. `initial`: after
+    a start or reload. If the sorry server starts to serve then, that is reported as a lost quorum."""
+    events: list[Event] = []
+    starts_sorry = initial and tier_of(service) is Tier.SORRY and service.reported_tier is not Tier.SORRY
+    if has_gained(service) or has_lost(service) or (starts_sorry and not service.quorum_up):
+        service.quorum_up, service.since = has_gained(service), now
+        kind = QuorumGained if service.quorum_up else QuorumLost
+        events.append(
+            kind(at=now, reason=reason, vs=service.vs, weight=service.alive_weight, initial=initial)
+        )
+        reason = Reason.QUORUM
+    return events + _report_tier(service, now, reason)
 
 
-def initial_quorum(service: ServiceState, now: float, reason: Reason, *, sorry_in_use: bool) -> list[Event]:
-    """Update the quorum after a start or reload. `sorry_in_use`: whether the sorry server was serving
-    before. If it starts to serve now, that is reported as a lost quorum."""
-    if has_gained(service):
-        return _gain(service, now, reason, sorry_in_use=sorry_in_use, initial=True)
-    if has_lost(service) or (service.sorry_in_use and not sorry_in_use):
-        return _lose(service, now, reason, initial=True)
-    return []
-
-
-def _gain(
-    service: ServiceState, now: float, reason: Reason, *, sorry_in_use: bool, initial: bool = False
-) -> list[Event]:
-    vs = service.vs
-    service.quorum_up, service.since = True, now
-    gained = QuorumGained(at=now, reason=reason, vs=vs, weight=service.alive_weight, initial=initial)
-    if vs.sorry_server is None or not sorry_in_use:
-        return [gained]
-    return [
-        gained,
-        SorryServerOut(at=now, reason=Reason.QUORUM, vs=vs, sorry=vs.sorry_server),
-        PoolRestored(at=now, reason=Reason.QUORUM, vs=vs),
-    ]
-
-
-def _lose(service: ServiceState, now: float, reason: Reason, *, initial: bool = False) -> list[Event]:
-    vs = service.vs
-    service.quorum_up, service.since = False, now
-    lost = QuorumLost(at=now, reason=reason, vs=vs, weight=service.alive_weight, initial=initial)
-    if vs.sorry_server is None:
-        return [lost]
-    return [
-        lost,
-        SorryServerIn(at=now, reason=Reason.QUORUM, vs=vs, sorry=vs.sorry_server),
-        PoolEmptied(at=now, reason=Reason.QUORUM, vs=vs),
-    ]
+def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Event]:
+    vs, before, tier = service.vs, service.reported_tier, tier_of(service)
+    if tier is before:
+        return []
+    service.reported_tier = tier
+    events: list[Event] = []
+    if vs.sorry_server is not None and before is Tier.SORRY:
+        events.append(SorryServerOut(at=now, reason=reason, vs=vs, sorry=vs.sorry_server))
+        events.append(PoolRestored(at=now, reason=reason, vs=vs))
+    if tier.has_backups != before.has_backups:
+        kind = Failover if tier.has_backups else Failback
+        events.append(kind(at=now, reason=reason, vs=vs, usable=service.primaries, size=service.size))
+    if vs.sorry_server is not None and tier is Tier.SORRY:
+        events.append(SorryServerIn(at=now, reason=reason, vs=vs, sorry=vs.sorry_server))
+        events.append(PoolEmptied(at=now, reason=reason, vs=vs))
+    return events

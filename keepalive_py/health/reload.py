@@ -28,6 +28,7 @@ from keepalive_py.health.events import (
     WeightChanged,
 )
 from keepalive_py.health.lifecycle import (
+    Assign,
     Known,
     StartContext,
     begin,
@@ -36,13 +37,14 @@ from keepalive_py.health.lifecycle import (
     new_checker,
     new_server,
     new_service,
+    no_overrides,
     nothing_known,
     remove,
     withdraw,
 )
 from keepalive_py.health.membership import leave_pool, reapply_guards
-from keepalive_py.health.quorum import initial_quorum
-from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.health.quorum import update_quorum
+from keepalive_py.health.service_state import ServerState, ServiceState, Tier
 from keepalive_py.health.suspension import is_suspended
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Address
@@ -56,13 +58,14 @@ def reload(
     now: float,
     present: AbstractSet[Address] = frozenset(),
     known: Known = nothing_known,
+    assign: Assign = no_overrides,
 ) -> tuple[list[ServiceState], list[Event]]:
     """Return the state under `config`, in its order, and the events of the change.
 
     Kept virtual servers, real servers and checks are changed in place. Later verdicts of removed
-    checks are ignored. `present` and `known` are as for `start`.
+    checks are ignored. `present`, `known` and `assign` are as for `start`.
     """
-    context = StartContext(config, now, present, known, fresh=False)
+    context = StartContext(config, now, present, known, fresh=False, assign=assign)
     kept = paired(services, lambda service: identity(service.vs), map(identity, config.virtual_servers))
     successors = dict(zip(map(id, kept), config.virtual_servers, strict=True))
     events: list[Event] = []
@@ -105,13 +108,12 @@ def paired(old: Iterable[T], key: Callable[[T], Hashable], keys: Iterable[Hashab
 
 class _Gains(NamedTuple):
     """Input of the second pass from the first: kept servers with their weight before, new servers,
-    servers that went down, new lines of the group, and whether the same sorry server was serving."""
+    servers that went down, and new lines of the group."""
 
     kept: list[tuple[ServerState, int]]
     added: list[ServerState]
     down: list[ServerState]
     members: list[GroupMember]
-    sorry_in_use: bool
 
 
 def _lose_and_keep(
@@ -122,12 +124,14 @@ def _lose_and_keep(
     members = members_of(vs, context.config)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
-    gains = _Gains([], [], [], added_members, service.sorry_in_use and sorry_out is None)
+    gains = _Gains([], [], [], added_members)
     partners = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
     events += _drop(service, partners, now)
     service.vs, service.members = vs, members
     events += _keep_and_add(service, partners, gains, context)
+    context.assign(service)
     if sorry_out is not None:
+        service.reported_tier = Tier.PRIMARY
         events.append(SorryServerOut(at=now, reason=Reason.RELOAD, vs=vs, sorry=sorry_out))
     return events, gains
 
@@ -154,7 +158,7 @@ def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> l
     for server in gains.down:
         events += leave_pool(service, server, now, reason)
     events += reapply_guards(service, now)
-    return events + initial_quorum(service, now, reason, sorry_in_use=gains.sorry_in_use)
+    return events + update_quorum(service, now, reason, initial=True)
 
 
 def _compare_members(
@@ -175,7 +179,7 @@ def _compare_members(
 def _replaced_sorry(service: ServiceState, vs: VirtualServer) -> SorryServer | None:
     """Return the sorry server that was serving and is not configured in `vs` any more."""
     before, after = service.vs.sorry_server, vs.sorry_server
-    if before is None or not service.sorry_in_use:
+    if before is None or service.reported_tier is not Tier.SORRY:
         return None
     return None if after is not None and after.endpoint == before.endpoint else before
 

@@ -20,7 +20,7 @@ from keepalive_py.health.events import (
     ServerDown,
     WeightChanged,
 )
-from keepalive_py.health.membership import on_down, on_up, release_held, unsuppress_spares
+from keepalive_py.health.membership import on_down, on_up, release_held, settle
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
@@ -129,10 +129,7 @@ class _Consequences:
         about = self._about(Reason.WEIGHT)
         self.events.append(WeightChanged(before=before, after=server.weight, active=server.serving, **about))
         # A weight of 0 or above 0 changes how many servers are usable, which is what the guards count.
-        others = [*unsuppress_spares(self.service, self.now), *release_held(self.service, self.now)]
-        self.events += others
-        if server.serving or others:
-            self.events += update_quorum(self.service, self.now, Reason.WEIGHT)
+        self.events += settle(self.service, self.now, Reason.WEIGHT)
 
     def _mail(self, verdict: Passed | Failed, reason: Reason) -> None:
         alive = self.server.alive

@@ -195,7 +195,7 @@ class SavedState:
         service.put(service.servers)
         reapply_guards(service, now)
         service.since = min(now, saved.since)
-        # If the weight is enough to gain the quorum, `initial_quorum` reports it as at any start.
+        # If the weight is enough to gain the quorum, `update_quorum` reports it as at any start.
         # Between the bounds of the hysteresis the saved state decides.
         service.quorum_up = saved.quorum_up and still_has(service) and not has_gained(service)
 

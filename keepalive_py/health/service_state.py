@@ -1,26 +1,46 @@
-"""One virtual server's state, and the pool that follows from it. Pure.
+"""The state of one virtual server and its real servers: the inputs of `decision`. Pure.
 
 - A real server is alive if none of its checks is down. An alpha check that cannot run on this host
   counts as down (`unproven`): it never passed.
-- A real server serves if it is alive, unless a guard decides otherwise (`membership`).
-- The sorry server serves while the quorum is down. The real servers then leave the pool, or stay in
-  it with weight 0 (inhibit_on_failure).
-
-The pool is derived (`weights`, `sorry_weight`), never stored, and does not depend on replies of the
-kernel.
+- A real server is `serving` if it is alive, unless a guard decides otherwise (`membership`). Notifications
+  and the quorum follow this; whether it gets connections depends on more.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT as MAX_WEIGHT
 from keepalive_py.config.model import GroupMember, RealServer, VirtualServer
 from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.override import Override, permitted_weight
+from keepalive_py.health.verdict import Reason
 
-MAX_WEIGHT: Final = 2**31 - 1
-SORRY_WEIGHT: Final = 1
 FULL: Final = 100  # percent of the weight
+
+
+class Tier(enum.Enum):
+    """The servers that get new connections. BOTH: backups stand in beside the remaining primaries."""
+
+    PRIMARY = "primary"
+    BOTH = "both"
+    BACKUP = "backup"
+    SORRY = "sorry"
+
+    @property
+    def has_backups(self) -> bool:
+        return self is Tier.BACKUP or self is Tier.BOTH
+
+
+class Ejection(NamedTuple):
+    """`failed` handshakes of clients took the server out at `since`. It is tried again at `trial_at`."""
+
+    reason: Reason
+    failed: int
+    since: float
+    trial_at: float
 
 
 class ServerState:
@@ -34,13 +54,20 @@ class ServerState:
     alive. `share`: percentage of its weight, below 100 during a slow start, which began at
     `ramp_since`. `penalty`: the damping penalty as of `penalty_at`.
 
-    Only `change` may assign `failed`, `weight`, `held` and `suppressed` of a server in service.
+    `override` is the operator's; `is_grace_over`: as a drain it may end flows of UDP. `ejection`: clients
+    fail at the server.
+
+    Only the methods may assign `failed`, `weight`, `held`, `suppressed`, `override` and `ejection` of a
+    server in service: they keep its sums.
     """
 
     __slots__ = (
         "checkers",
+        "ejection",
         "failed",
         "held",
+        "is_grace_over",
+        "override",
         "penalty",
         "penalty_at",
         "ramp_since",
@@ -65,6 +92,9 @@ class ServerState:
         self.ramp_since: float | None = None
         self.penalty = 0.0
         self.penalty_at = now
+        self.override: Override | None = None
+        self.is_grace_over = False
+        self.ejection: Ejection | None = None
 
     @property
     def alive(self) -> bool:
@@ -72,13 +102,43 @@ class ServerState:
 
     @property
     def serving(self) -> bool:
-        """Return whether it has a place in the pool of real servers and counts for the quorum."""
+        """Return whether it is up for notifications and the quorum."""
         return self.held if self.failed else not self.suppressed
 
     @property
-    def alive_weight(self) -> int:
-        """Return its share of the virtual server's `alive_weight`."""
-        return self.weight if self.serving else 0
+    def permitted_weight(self) -> int:
+        """Return the weight that file, agent and operator allow."""
+        return permitted_weight(self.override, self.weight)
+
+    @property
+    def is_usable(self) -> bool:
+        """Return whether it gets connections while its tier serves."""
+        return self.serving and self.ejection is None and self.permitted_weight > 0
+
+    def count(self, sign: int) -> None:
+        """Add the server to the sums of its virtual server, or with -1 subtract it."""
+        service = self.service
+        if service is None or not self.serving:
+            return
+        usable = sign * self.is_usable
+        if self.rs.is_backup:
+            service.backups += usable
+            return
+        service.alive_weight += sign * self.weight
+        if self.failed:
+            service.kept += usable
+        else:
+            service.primaries += usable
+
+    def set_override(self, override: Override | None, *, is_grace_over: bool = False) -> None:
+        self.count(-1)
+        self.override, self.is_grace_over = override, is_grace_over
+        self.count(1)
+
+    def set_ejection(self, ejection: Ejection | None) -> None:
+        self.count(-1)
+        self.ejection = ejection
+        self.count(1)
 
     def change(
         self,
@@ -88,8 +148,8 @@ class ServerState:
         held: bool | None = None,
         suppressed: bool | None = None,
     ) -> None:
-        """Assign these attributes and update the `alive_weight` of the virtual server."""
-        before = self.alive_weight
+        """Assign these attributes and update the sums of the virtual server."""
+        self.count(-1)
         if failed is not None:
             self.failed = failed
         if weight is not None:
@@ -98,8 +158,7 @@ class ServerState:
             self.held = held
         if suppressed is not None:
             self.suppressed = suppressed
-        if self.service is not None:
-            self.service.alive_weight += self.alive_weight - before
+        self.count(1)
 
     def put(self, checkers: Iterable[CheckerState]) -> None:
         """Replace the checks. `ServiceState.put` must follow: it sums up the weights."""
@@ -123,55 +182,57 @@ class ServiceState:
     """One virtual server.
 
     `vs` is its current configuration, `servers` are parallel to `vs.real_servers`, `members` are the
-    lines of its group. `alive_weight` is the sum over the serving servers; `ServerState.change` keeps
-    it, since adding up 10,000 servers takes 1 ms at each event. `suspended`: ha_suspend is set, none
-    of its addresses is on this host, and verdicts are ignored. `since` is the time of the last quorum
-    change.
+    lines of its group. `suspended`: ha_suspend is set, none of its addresses is on this host, and
+    verdicts are ignored. `since` is the time of the last quorum change. `closed`: its access list cannot
+    be installed. `reported_tier` is the tier of the last events. `sorry_twin` is the real server that is
+    also the sorry server.
+
+    The servers keep the sums, since adding up 10,000 takes 1 ms at each event. `alive_weight` is that of the
+    serving primaries. `primaries`, `kept` and `backups` count the usable servers: healthy primaries, held
+    ones, and backups. `size` counts the primaries that have a weight in the file.
     """
 
-    __slots__ = ("alive_weight", "members", "quorum_up", "servers", "since", "suspended", "vs")
+    __slots__ = (
+        "alive_weight", "backups", "closed", "kept", "members", "primaries", "quorum_up", "reported_tier",
+        "servers", "since", "size", "sorry_twin", "suspended", "vs",
+    )  # fmt: skip
 
     def __init__(self, vs: VirtualServer, members: tuple[GroupMember, ...], now: float) -> None:
         self.vs = vs
         self.members = members
         self.servers: tuple[ServerState, ...] = ()
-        self.alive_weight = 0
+        self.alive_weight = self.primaries = self.kept = self.backups = self.size = 0
+        self.sorry_twin: ServerState | None = None
+        self.reported_tier = Tier.PRIMARY
+        self.closed = False
         self.quorum_up = False
         self.suspended = False
         self.since = now
 
     @property
-    def sorry_in_use(self) -> bool:
-        return self.vs.sorry_server is not None and not self.quorum_up
+    def usable(self) -> int:
+        return self.primaries + self.kept + self.backups
+
+    @property
+    def is_up(self) -> bool:
+        """Return whether the service deserves its address: it has its quorum, or backups serve."""
+        return self.quorum_up or self.reported_tier.has_backups
+
+    @property
+    def is_udp(self) -> bool:
+        return self.vs.is_udp_only(self.members)
 
     def put(self, servers: Iterable[ServerState]) -> None:
         """Replace the servers; they are parallel to `vs.real_servers`."""
         self.servers = tuple(servers)
-        self.alive_weight = sum(server.alive_weight for server in self.servers)
+        self.alive_weight = self.primaries = self.kept = self.backups = self.size = 0
+        self.sorry_twin, sorry = None, self.vs.sorry_server
+        for server in self.servers:
+            server.count(1)
+            self.size += server.rs.weight > 0 and not server.rs.is_backup
+            if sorry is not None and server.rs.endpoint == sorry.endpoint:
+                self.sorry_twin = server
 
     def checkers(self) -> Iterator[CheckerState]:
         for server in self.servers:
             yield from server.checkers
-
-    def weights(self) -> list[int | None]:
-        """Return the weight in the pool of each of `vs.real_servers`; None: not in the pool."""
-        return [self.pool_weight(server) for server in self.servers]
-
-    def pool_weight(self, server: ServerState) -> int | None:
-        if server.serving and not self.sorry_in_use:
-            return server.weight if server.share == FULL else self.scaled(server)
-        return 0 if server.rs.inhibit_on_failure else None
-
-    @staticmethod
-    def scaled(server: ServerState) -> int:
-        """Return its share of the weight: at least 1, unless the weight itself is 0."""
-        return server.weight and max(1, server.weight * server.share // FULL)
-
-    def sorry_weight(self) -> int | None:
-        """Return the sorry server's weight in the pool; None: not in the pool."""
-        sorry = self.vs.sorry_server
-        if sorry is None:
-            return None
-        if self.sorry_in_use:
-            return SORRY_WEIGHT
-        return 0 if sorry.inhibit else None

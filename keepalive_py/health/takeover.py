@@ -16,7 +16,8 @@ def continue_from_table(service: ServiceState, weight_of: Callable[[RealServer],
     """Let servers that get connections start as up, even with alpha, and the others as down. `weight_of`
     returns None for a server that is not in the table."""
     for server in service.servers:
-        _continue(server, weight_of(server.rs))
+        if not server.rs.is_backup:  # the other program had no backups
+            _continue(server, weight_of(server.rs))
     service.put(service.servers)
     service.quorum_up = still_has(service) and not has_gained(service)  # as after a restart
 

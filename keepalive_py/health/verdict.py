@@ -42,6 +42,7 @@ class Reason(enum.Enum):
     QUORUM = "quorum"
     WEIGHT = "weight"
     SUSPENDED = "suspended"
+    OPERATOR = "operator"
     # guards
     RELEASED = "released"
     FLAPPING = "flapping"

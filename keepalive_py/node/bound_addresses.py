@@ -16,7 +16,7 @@ from typing import ClassVar, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.events import Event, QuorumGained, QuorumLost
+from keepalive_py.health.events import Event, Failback, Failover, QuorumGained, QuorumLost
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement
@@ -83,7 +83,9 @@ class BoundAddresses(Component):
         await self._place(self._wanted())
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if self._bound and any(isinstance(event, QuorumGained | QuorumLost) for event in events):
+        if self._bound and any(
+            isinstance(event, QuorumGained | QuorumLost | Failover | Failback) for event in events
+        ):
             self._changed.set()
 
     @property
@@ -135,7 +137,7 @@ class BoundAddresses(Component):
             listener.close()
 
     def _wanted(self) -> dict[Address, str]:
-        places = (place for service in self._bound if service.quorum_up for place in _places(service))
+        places = (place for service in self._bound if service.is_up for place in _places(service))
         return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
 
     async def _place(self, wanted: Mapping[Address, str]) -> None:

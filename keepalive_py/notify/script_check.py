@@ -141,6 +141,8 @@ class ScriptChecker:
             vs,
             quorum_up=self.script(vs.quorum_up, "quorum"),
             quorum_down=self.script(vs.quorum_down, "quorum"),
+            failover_up=self.script(vs.failover_up, "failover"),
+            failover_down=self.script(vs.failover_down, "failover"),
             real_servers=map_values(vs.real_servers, self.real_server),
         )
 

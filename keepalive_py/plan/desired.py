@@ -16,10 +16,9 @@ determines its settings. A destination is in the table if it is in the pool of a
 settings of the first that has it with a weight above 0, or else of the first that has it. The same
 holds for a sorry server that is also a real server.
 
-IPVS refuses a client whose hash leads to a server with weight 0. So while an override gives a server that
-weight, and with `lvs_move_flows`, `sh` and `mh` get their fallback flag. `dh` has none: `lblc` replaces it,
-which also keeps each destination address on one server. With `lvs_move_flows` a failed server of UDP leaves
-the table in spite of inhibit_on_failure, since its flows would never end.
+IPVS refuses a client whose hash leads to a server with weight 0. So while a pool `diverts` such clients,
+`sh` and `mh` get their fallback flag. `dh` has none: `lblc` replaces it, which also keeps each destination
+address on one server.
 
 Left out, since the kernel or dataplane would refuse them at every comparison:
 - destinations of another family than the service, unless tunnelled (ip_vs since Linux 3.18);
@@ -29,13 +28,14 @@ Left out, since the kernel or dataplane would refuse them at every comparison:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address
 from types import MappingProxyType
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, GroupMember, SchedulerFlag, VirtualServer
 from keepalive_py.dataclasses import replace
+from keepalive_py.health.decision import Decision
 from keepalive_py.net import Address, Endpoint, Family, family_of
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import (
@@ -58,21 +58,6 @@ OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 LocalAddresses = dict[Address, str]  # address: interface or ""
 
-# By index of the virtual server and endpoint of the real server: the weight that replaces its own while
-# it is in the pool; None removes it.
-Overrides = Mapping[int, Mapping[Endpoint, int | None]]
-NO_OVERRIDES: Final[Overrides] = MappingProxyType({})
-
-
-class Pool(Protocol):
-    """The weights of one virtual server's pool (`health.ServiceState`). None: not in the pool."""
-
-    def weights(self) -> Sequence[int | None]:
-        """Return the weight of each real server, in configuration order."""
-
-    def sorry_weight(self) -> int | None:
-        """Return the weight of the sorry server."""
-
 
 class Slot(NamedTuple):
     """A service of a virtual server. `port` replaces that of DR and TUN destinations, unless None."""
@@ -83,24 +68,21 @@ class Slot(NamedTuple):
 
 def desired(
     config: Config,
-    pools: Sequence[Pool],
+    pools: Iterable[Decision],
     *,
     only: Iterable[int] | None = None,
-    overrides: Overrides = NO_OVERRIDES,
     holds: Collection[str] = (),
     marks: FwmarkAllocation = NO_MARKS,
     dataplane: str = "ipvs",
 ) -> Table:
     """Return the whole table, or the services of the virtual servers `only` (indexes from `sharing`, so
-    that each service is complete). `pools` are parallel to `config.virtual_servers`. `holds`: the
+    that each service is complete). `pools` are parallel to these virtual servers. `holds`: the
     `service_options` of the dataplane, `dataplane` its name. `marks`: firewall marks of groups."""
     table: Table = {}
-    moves_flows, rerouted = config.global_defs.lvs_move_flows, set[ServiceKey]()
-    for index in range(len(pools)) if only is None else only:
+    rerouted = set[ServiceKey]()
+    for index, pool in enumerate(pools) if only is None else zip(only, pools, strict=True):
         vs = config.virtual_servers[index]
-        override = overrides.get(index, {})
-        inhibits = not (moves_flows and vs.is_udp_only(config.groups))
-        destinations = list(_destinations(vs, pools[index], override, inhibits))
+        destinations = list(_destinations(vs, pool))
         local = local_addresses(vs, config)
         options = _options(vs, holds)
         for slot in slots(vs, config, marks):
@@ -108,7 +90,7 @@ def desired(
             entry = _entry(table, service, local, marks.ranges.get(service.key, ()))
             for destination in destinations:
                 _merge(entry, _placed(destination, slot))
-            if moves_flows or 0 in override.values():
+            if pool.diverts:
                 rerouted.add(service.key)
     for key in () if dataplane in SKIP_UNUSABLE else rerouted:
         table[key] = _with_fallback(table[key])
@@ -187,16 +169,9 @@ def _netmask(vs: VirtualServer, family: Family) -> int:
     return mask if mask is not None and family is Family.INET6 else HOST_NETMASK[family]
 
 
-def _destinations(
-    vs: VirtualServer, pool: Pool, override: Mapping[Endpoint, int | None], inhibits: bool
-) -> Iterator[Destination]:
-    """Yield the real servers of the pool and the sorry server, with their configured ports. Without
-    `inhibits` leave out those that only inhibit_on_failure keeps."""
-    for rs, weight in zip(vs.real_servers, pool.weights(), strict=True):
-        if not inhibits and weight == 0 and rs.inhibit_on_failure and rs.weight:
-            continue
-        if weight is not None and override:
-            weight = override.get(rs.endpoint, weight)
+def _destinations(vs: VirtualServer, pool: Decision) -> Iterator[Destination]:
+    """Yield the real servers of the pool and the sorry server, with their configured ports."""
+    for rs, weight in zip(vs.real_servers, pool.weights, strict=True):
         if weight is not None:
             yield Destination(
                 endpoint=rs.endpoint,
@@ -207,8 +182,8 @@ def _destinations(
                 tunnel=rs.tunnel,
                 hash_weight=0 if weight or vs.scheduler != MAGLEV else rs.weight,
             )
-    sorry, weight = vs.sorry_server, pool.sorry_weight()
-    if sorry is not None and weight is not None and (weight or inhibits):
+    sorry, weight = vs.sorry_server, pool.sorry_weight
+    if sorry is not None and weight is not None:
         yield Destination(sorry.endpoint, sorry.forwarding, weight, tunnel=sorry.tunnel)
 
 

@@ -47,7 +47,7 @@ def _new(entry: ServiceEntry) -> list[Step]:
     return [
         AddService(entry.service),
         *_local(AddLocalAddress, entry, ()),
-        *(step for destination in entry.destinations.values() for step in _add(key, destination)),
+        *(step for destination in entry.destinations.values() for step in add_steps(key, destination)),
         *_fwmark_steps(entry, ()),
     ]
 
@@ -84,7 +84,7 @@ def _local(
     ]
 
 
-def _add(key: ServiceKey, destination: Destination) -> list[Step]:
+def add_steps(key: ServiceKey, destination: Destination) -> list[Step]:
     """Add a server. The scheduler `mh` gives a server no place that is added with weight 0, but leaves it its
     place when the weight becomes 0. Nodes must give the same places to send a client to the same server."""
     if destination.weight or not destination.hash_weight:
@@ -102,7 +102,7 @@ def _destinations(
     for endpoint, destination in want.items():
         present = have.get(endpoint)
         if present is None:
-            adds += _add(key, destination)
+            adds += add_steps(key, destination)
         elif present is not destination and not _is_same(present, destination):
             edits = usable if destination.weight else drained
             edits.append(EditDestination(key, destination))

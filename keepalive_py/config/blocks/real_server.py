@@ -167,8 +167,13 @@ class RealServer:
         doc="Host header of the HTTP checks of this server.",
     )
     checks: tuple[CheckConfig, ...] = ()
+    is_backup: bool = False
     unproven: bool = False  # a check with alpha cannot run on this host, so it never passes
     where: Span | None = field(default=None, compare=False)
+
+    @property
+    def block_name(self) -> str:
+        return "backup_real_server" if self.is_backup else "real_server"
 
     @classmethod
     def on_open(cls, draft: Draft) -> None:

@@ -7,15 +7,15 @@ file.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.access_lists import AccessKeywords
 from keepalive_py.config.blocks.check import INTERVAL
 from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS, MAX_WEIGHT, RealServer, ServerHead
-from keepalive_py.config.blocks.virtual_server_group import FAMILIES, VirtualServerGroup
-from keepalive_py.config.keywords import fullnat, guards
+from keepalive_py.config.blocks.virtual_server_group import FAMILIES, GroupMember
+from keepalive_py.config.keywords import failover, fullnat, guards
 from keepalive_py.config.keywords.forwarding import Forwarding, Method, MethodKind, Tunnel, split_method
 from keepalive_py.config.keywords.service_flags import (
     FLAG_KEYWORDS,
@@ -202,11 +202,12 @@ def start_sorry_server(endpoint: Endpoint, draft: Draft) -> Endpoint:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeywords):
+class VirtualServer(guards.GuardKeywords, failover.FailoverKeywords, fullnat.FullnatKeywords, AccessKeywords):
     """A `virtual_server` block. Exactly one of `endpoint`, `fwmark` and `group` is set.
 
     `group_index` numbers the virtual servers of the same group from 0. With `only_marks` (a fwmark, or a
     group that has nothing else) `protocol` has no meaning and is UDP.
+    The backups are the last of `real_servers`.
     """
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
@@ -240,6 +241,7 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeyword
             default_text="that of the virtual server",
             doc="Forwarding method of the sorry server.",
         ),
+        failover.BACKUP_SERVER,
     )
 
     endpoint: Endpoint | None = None
@@ -247,6 +249,7 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeyword
     group: str | None = None
     group_index: int = 0
     only_marks: bool = field(default=False, compare=False)
+    moves_flows: bool = field(default=False, compare=False)  # lvs_move_flows of global_defs
     # Defaults for its servers and checks as they are written. Those have them already: this is for display.
     defaults: tuple[tuple[str, float], ...] = field(default=(), compare=False, repr=False)
     family: Family = keyword(
@@ -378,10 +381,13 @@ class VirtualServer(guards.GuardKeywords, fullnat.FullnatKeywords, AccessKeyword
         found = any(each.IN_WORKER for rs in self.real_servers for each in rs.checks)
         object.__setattr__(self, "has_python_checks", found)
 
-    def is_udp_only(self, groups: Mapping[str, VirtualServerGroup]) -> bool:
-        """Tell whether all its traffic is UDP. A fwmark can stand for any protocol."""
-        has_fwmark = self.fwmark is not None or (self.group is not None and groups[self.group].has_fwmark)
-        return self.protocol is Protocol.UDP and not has_fwmark
+    @property
+    def primaries(self) -> Iterator[RealServer]:
+        return (rs for rs in self.real_servers if not rs.is_backup)
+
+    def is_udp_only(self, members: Iterable[GroupMember]) -> bool:
+        """Tell whether all its traffic is UDP. A fwmark, also among `members`, can stand for any protocol."""
+        return self.protocol is Protocol.UDP and not self.fwmark and not any(each.fwmark for each in members)
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         for name, bit in PLAIN_FLAGS.items():

@@ -10,6 +10,7 @@ from keepalive_py.config.blocks.access_lists import check_lists
 from keepalive_py.config.blocks.real_server import RealServer, build_real_server
 from keepalive_py.config.blocks.virtual_server import DEFAULT_PERSISTENCE, SorryServer, VirtualServer
 from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup, VirtualServerGroup
+from keepalive_py.config.keywords.failover import check_failover
 from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
 from keepalive_py.config.keywords.fullnat import check_sources, resolve_local_addresses
 from keepalive_py.config.keywords.service_flags import SchedulerFlag
@@ -45,8 +46,11 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     if head.group is not None and group is None:
         draft.warn("unknown-group", f"there is no virtual_server_group {head.group}: it is left out")
         return None
-    servers = _drop_duplicates(draft, values.pop("real_servers", []))
-    if not servers and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
+    primaries, backups = values.pop("real_servers", []), values.pop("backup_servers", [])
+    for backup in backups:
+        backup.values["is_backup"] = True
+    servers = _drop_duplicates(draft, primaries + backups)
+    if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
         draft.refuse("no-real-server", f"{draft.title} has no real servers: it is left out")
         return None
     _set_identity(draft, context)
@@ -55,6 +59,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     for name, default in (("delay_loop", 60.0), ("alpha", False), ("inhibit_on_failure", False)):
         values.setdefault(name, default)
     values.setdefault("smtp_alert", context.service_defaults.get("smtp_alert", False))
+    values["moves_flows"] = context.service_defaults.get("moves_flows", False)
     values.setdefault("family", _family_of_servers(servers))
     shown = ("weight", "retry", "delay_before_retry", "warmup", "connect_timeout")
     values["defaults"] = tuple((name, values[name]) for name in shown if name in values)
@@ -62,6 +67,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     _check_group_families(draft, group)
     _resolve_quorum(draft)
     values["sorry_server"] = _build_sorry_server(draft)
+    check_failover(draft)
     check_lists(draft, context.allow_lists, context.deny_lists)
     local = resolve_local_addresses(draft, context.local_groups)
     if local is not None and values.get("check_from_local_address"):
@@ -221,9 +227,10 @@ def _resolve_quorum(draft: Draft) -> None:
     server by weight 0 is not refused."""
     values = draft.values
     quorum, hysteresis = values.get("quorum", 1), values.get("hysteresis", 0)
-    if not values["real_servers"]:
+    weights = [server.weight for server in values["real_servers"] if not server.is_backup]
+    if not weights:
         return  # the quorum stays out of reach
-    total = sum(server.weight for server in values["real_servers"])
+    total = sum(weights)
     if quorum > total:
         draft.report(
             "quorum",

@@ -53,7 +53,7 @@ class Change:
                     names["service"] = f"FWM {mark}"
                 case ["virtual_server", address, port, protocol] if address != "group":
                     names["service"] = f"[{address}]:{protocol.lower()}:{port}"
-                case ["real_server", address, port]:
+                case ["real_server" | "backup_real_server", address, port]:
                     protocol = "".join(names.get("service", "").split(":")[-2:-1]) or "none"
                     names["server"] = f"[{address}]:{protocol}:{port}"
                 case ["vrrp_instance" | "bfd_instance", name]:
@@ -285,7 +285,7 @@ def _service_changes(old: VirtualServer, new: VirtualServer, place: ConfigPath) 
     yield from _fields(old, new, place, skip=("real_servers", "protocol", "endpoint", "fwmark", "group"))
 
     def server_place(server: RealServer) -> ConfigPath:
-        return (*place, f"real_server {server.endpoint.address} {server.endpoint.port}")
+        return (*place, f"{server.block_name} {server.endpoint.address} {server.endpoint.port}")
 
     yield from _pairs(_servers(old), _servers(new), server_place, _server_changes)
 

@@ -44,7 +44,7 @@ def _doubt(code: str, summary: str, where: Span | None, *notes: str) -> Diagnost
 
 
 def _unreachable_quorum(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    total = sum(rs.weight for rs in vs.real_servers)
+    total = sum(rs.weight for rs in vs.primaries)
     if vs.quorum + vs.hysteresis > total:
         yield _doubt(
             "quorum-out-of-reach",
@@ -146,7 +146,8 @@ def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
         return
     inhibits, flags = any(rs.inhibit_on_failure for rs in checked), vs.scheduler_flags
     lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
-    if vs.is_udp_only(config.groups) and SchedulerFlag.ONE_PACKET not in flags:
+    members = config.groups[vs.group].members if vs.group is not None else ()
+    if vs.is_udp_only(members) and SchedulerFlag.ONE_PACKET not in flags:
         summary = "flows of UDP stay with a server that has failed"
     elif inhibits and vs.persistence_timeout:
         summary = "with inhibit_on_failure, persistent clients return to a server that has failed"
@@ -189,7 +190,7 @@ def _uneven_intervals(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _always_in(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    size = sum(rs.weight > 0 for rs in vs.real_servers)
+    size = sum(rs.weight > 0 for rs in vs.primaries)
     if vs.depool_threshold and size * vs.depool_threshold > 100 * (size - 1):
         yield _doubt(
             "checks-without-effect",
@@ -200,7 +201,7 @@ def _always_in(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 def _idle_sorry_server(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     """Servers that `depool_threshold` keeps count for the quorum, in the worst case the lightest ones."""
-    weights = sorted(rs.weight for rs in vs.real_servers if rs.weight)
+    weights = sorted(rs.weight for rs in vs.primaries if rs.weight)
     stay = sum(weights[: -(-len(weights) * vs.depool_threshold // 100)])
     if vs.sorry_server is not None and stay and stay >= vs.quorum - vs.hysteresis:
         yield _doubt(

@@ -32,7 +32,7 @@ class SettingSources:
         """Record a block before it is completed: completion fills in defaults."""
         if draft.where is not None:
             self.blocks[draft.where] = dict(draft.written)
-        for name in ("real_servers", "checks"):
+        for name in ("real_servers", "backup_servers", "checks"):
             for inner in draft.values.get(name, ()):
                 if isinstance(inner, Draft):
                     self.note(inner)
@@ -69,8 +69,8 @@ def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
 def _server(
     rs: RealServer, outer: tuple[str, ...], service: Around, written: SettingSources
 ) -> Iterator[Setting]:
-    server: Around = ("real_server", written.of(rs.where))
-    name = (*outer, f"real_server {rs.endpoint}")
+    server: Around = (rs.block_name, written.of(rs.where))
+    name = (*outer, f"{rs.block_name} {rs.endpoint}")
     yield from _settings(rs, name, [server, service])
     for check in rs.checks:
         own: Around = (check.KIND, written.of(check.where))

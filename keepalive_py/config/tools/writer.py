@@ -181,7 +181,7 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
         base = Endpoint(base.address, service.endpoint.port)
     for check in server.checks:
         lines += _check(check, base, outer)
-    head = f"real_server {server.endpoint.address}"
+    head = f"{server.block_name} {server.endpoint.address}"
     head += f" {server.endpoint.port}" if server.endpoint.port else ""
     return _whole(head, lines)
 

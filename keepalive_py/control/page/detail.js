@@ -44,7 +44,7 @@ function facts(full, service) {
 }
 
 function serverOf(full, server, act) {
-  const state = stateOf(server), place = server.address.includes(":") ? `[${server.address}]:${server.port}` : `${server.address}:${server.port}`;
+  const state = server.state, place = server.address.includes(":") ? `[${server.address}]:${server.port}` : `${server.address}:${server.port}`;
   const active = server.counters ? server.counters.active_connections : null;
   const curve = append(curves.get(server.server) || [], active);
   curves.set(server.server, curve);
@@ -52,7 +52,7 @@ function serverOf(full, server, act) {
   draw(connections, curve);
   return h("div", { class: "server" },
     h("span", { class: `mark ${MARKS[state]}` }),
-    h("span", { class: "who" }, h("b", {}, place), h("span", { class: `pill ${MARKS[state]}` }, LABELS[state] || state)),
+    h("span", { class: "who" }, h("b", {}, server.backup ? `${place} (backup)` : place), h("span", { class: `pill ${MARKS[state]}` }, LABELS[state] || state)),
     h("span", { class: "acts" }, ...buttons(full, server, place, state, act)),
     ...held(server),
     h("div", { class: "more" },
@@ -67,15 +67,8 @@ function weightOf(server) {
   return weight !== null && weight !== server.configured_weight ? `${now} (configured ${server.configured_weight})` : now;
 }
 
-function stateOf(server) {
-  const ordered = { drain: "drained", disable: "disabled" }[server.override?.action];
-  if (ordered) return ordered;
-  if (!server.alive) return server.kept_despite_failure ? "kept" : "down";
-  if (server.suppressed) return "suppressed";
-  return server.pool_weight === null ? "waiting" : "up";
-}
-
-const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, sorry server in use" };
+const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, sorry server in use",
+  standby: "up, on standby", closed: "closed, no access list", ejected: "ejected, clients fail" };
 
 function held(server) {
   const override = server.override;

@@ -278,8 +278,8 @@ export function row(event) {
 
 function markOf(kind) {
   const last = kind.split("_").at(-1);
-  if (BAD_ENDINGS.has(last) || /emptied|not_announced|despite_failure/.test(kind)) return "bad";
+  if (BAD_ENDINGS.has(last) || /emptied|not_announced|despite_failure|ejected/.test(kind)) return "bad";
   if (/override|drain/.test(kind)) return "held";
   if (/up|gained|passed|announced|restored|refilled/.test(last)) return "ok";
-  return /weight|sorry|repaired|missed|pending/.test(kind) ? "warn" : "off";
+  return /weight|sorry|failover|repaired|missed|pending/.test(kind) ? "warn" : "off";
 }

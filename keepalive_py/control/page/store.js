@@ -40,7 +40,8 @@ export function append(curve, value) {
 
 export const HELD = new Set(["drained", "disabled"]);
 /** The shape and colour of each state of a server. */
-export const MARKS = { up: "ok", down: "bad", kept: "bad", suppressed: "warn", waiting: "warn", drained: "held", disabled: "held" };
+export const MARKS = { up: "ok", down: "bad", kept: "bad", suppressed: "warn", waiting: "warn", drained: "held", disabled: "held",
+  standby: "off", closed: "bad", ejected: "bad" };
 
 /** state: ok, warn (some servers are down), bad (no server is usable), off (suspended), held (drained or disabled servers). */
 function stateOf(row) {
@@ -49,11 +50,12 @@ function stateOf(row) {
   const held = states.filter((state) => HELD.has(state)).length;
   const known = row.servers.filter((server) => server[3] !== null);
   const active = known.length ? known.reduce((sum, server) => sum + server[3], 0) : null;
-  const wrong = states.some((each) => each === "down" || each === "kept" || each === "suppressed");
+  const wrong = states.some((each) => MARKS[each] === "bad" || each === "suppressed");
+  const failover = row.served && (row.tier === "backup" || row.tier === "both");
   // The quorum also counts servers that are drained, disabled or have weight 0.
-  const unserved = row.quorum_up && states.length > 0 && !row.servers.some((server) => server[2] > 0);
-  const state = row.suspended ? "off" : !row.quorum_up || unserved ? "bad" : wrong ? "warn" : held ? "held" : "ok";
-  return { state, up, held, unserved, down: states.filter((each) => each === "down").length, active };
+  const unserved = row.quorum_up && (!row.served || row.tier === "sorry");
+  const state = row.suspended ? "off" : failover ? "warn" : !row.quorum_up || unserved ? "bad" : wrong ? "warn" : held ? "held" : "ok";
+  return { state, up, held, unserved, failover, down: states.filter((each) => each === "down").length, active };
 }
 
 function addressOf(row) {
@@ -66,6 +68,7 @@ export const WORDS = { ok: "up", warn: "degraded", bad: "no quorum", off: "suspe
 /** Describe the state of a service. */
 export function describeState(service) {
   const sorry = service.sorry_server && service.sorry_server.in_use ? ", sorry server in use" : "";
+  if (service.failover) return "backup servers in use";
   return (service.unserved ? "no server gets connections" : WORDS[service.state]) + sorry;
 }
 

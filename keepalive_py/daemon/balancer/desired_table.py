@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
@@ -11,11 +11,12 @@ from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.health.override import Override, Weights
+from keepalive_py.health.decision import Decision, decide
+from keepalive_py.health.override import Override
 from keepalive_py.health.service_state import ServiceState
-from keepalive_py.plan.desired import desired, sharing
+from keepalive_py.plan.desired import desired, sharing, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, allocate
-from keepalive_py.plan.table import Table
+from keepalive_py.plan.table import ServiceKey, Table
 
 __all__ = ["DesiredTable"]
 
@@ -27,6 +28,7 @@ class DesiredTable:
         self, running: RunningConfig, dataplane: Dataplane, overrides: OverrideStore, expiry: FlowExpiry
     ) -> None:
         self.fwmarks: FwmarkAllocation = NO_MARKS  # of groups that are matched by firewall mark
+        self.withheld: Callable[[], Collection[ServiceKey]] = frozenset  # they lack their access list
         self._running = running
         self._dataplane = dataplane
         self._overrides = overrides
@@ -56,34 +58,36 @@ class DesiredTable:
         Virtual servers that share an IPVS service are in one batch."""
         done: set[int] = set()
         batch: list[int] = []
+        withheld = self.withheld()
         for index in range(len(self._services)) if indexes is None else indexes:
             if index in done:
                 continue
             done.update(self._sharing[index])
             batch += self._sharing[index]
             if len(batch) >= BATCH_SIZE:
-                yield self._compute(batch)
+                yield self._compute(batch, withheld)
                 batch = []
         if batch:
-            yield self._compute(batch)
+            yield self._compute(batch, withheld)
 
-    def _compute(self, indexes: list[int]) -> Table:
-        weights = {index: self._weights(self._services[index]) for index in indexes}
+    def _compute(self, indexes: list[int], withheld: Collection[ServiceKey]) -> Table:
         return desired(
             self._running.config,
-            self._services,
+            [self._decide(self._services[index], withheld) for index in indexes],
             only=indexes,
             holds=self._dataplane.service_options,
-            overrides={index: changed for index, changed in weights.items() if changed},
             marks=self.fwmarks,
             dataplane=self._dataplane.name,
         )
 
-    def _weights(self, service: ServiceState) -> Weights:
-        """Return the weights of the overrides. The kernel has to be ready before the table gets them."""
-        weights = self._overrides.weights(service, is_udp=service.vs.is_udp_only(self._running.config.groups))
-        self._expiry.before_change(service, weights)
-        return weights
+    def _decide(self, service: ServiceState, withheld: Collection[ServiceKey]) -> Decision:
+        """Return the pool. The kernel has to be ready before the table gets it."""
+        own = slots(service.vs, self._running.config, self.fwmarks) if withheld else ()
+        service.closed = any(slot.service.key in withheld for slot in own)
+        decision = decide(service)
+        self._overrides.report_empty_pool(service)
+        self._expiry.before_change(service, decision)
+        return decision
 
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:
         """Yield the indexes of the virtual servers that have a server of these overrides."""

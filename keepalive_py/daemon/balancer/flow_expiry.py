@@ -16,11 +16,13 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.switches import EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES, IpvsSwitches
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.override import Weights
+from keepalive_py.health.decision import Decision, loses_clients
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.links import kernel_version
+from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.steps import AddDestination, DeleteDestination, Step
@@ -59,7 +61,7 @@ class FlowExpiry(Component):
         self._moves_flows = False
         self._is_configured = False
         self._removed: dict[ServiceState, set[Endpoint]] = {}  # by overrides
-        self._persistent: set[ServiceState] = set()  # with a drained server
+        self._persistent: set[ServiceState] = set()  # with a server that is drained, ejected or on standby
         self._is_ending = False  # connections are to end after the change that is under way
         self._absent: list[
             tuple[ServiceKey, Destination]
@@ -100,19 +102,25 @@ class FlowExpiry(Component):
                 return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
         return "its flows are being moved" if self._task is not None and service in self._removed else ""
 
-    def before_change(self, service: ServiceState, weights: Weights) -> None:
-        """Set the switches for the weights that overrides are about to give to the servers of a service."""
-        if not self._is_active or not (weights or service in self._removed or service in self._persistent):
+    def removal_ends_connections(self) -> bool:
+        """Return whether the switch is on, also if the operator has set it."""
+        setting = f"net/ipv4/vs/{EXPIRE_CONNECTIONS}"
+        return run_in(self._switches.namespace, lambda: read_sysctl(setting)) != "0"
+
+    def before_change(self, service: ServiceState, decision: Decision) -> None:
+        """Set the switches for the pool that a service is about to get."""
+        is_affected = decision.ends_persistence or service in self._removed or service in self._persistent
+        if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
         before = self._wanted()
         known = self._removed.pop(service, set())
-        if removed := {endpoint for endpoint, weight in weights.items() if weight is None}:
+        if removed := {server.rs.endpoint for server in service.servers if loses_clients(service, server)}:
             self._removed[service] = removed
         for rs in service.vs.real_servers:
             if rs.endpoint in removed and rs.endpoint not in known:
                 self._note_removal(service.vs, rs)
         self._persistent.discard(service)
-        if service.vs.persistence_timeout and self._balancer.overrides.overrides.drains(service):
+        if service.vs.persistence_timeout and decision.ends_persistence:
             self._persistent.add(service)
         if self._is_ending and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._end_connections(), name=self.name)
@@ -159,7 +167,7 @@ class FlowExpiry(Component):
                     if await writer.dataplane.apply(steps):
                         writer.schedule_read()
                 except (KeepaliveError, OSError) as error:
-                    log.warning(
+                    log.event(
                         f"Cannot end the connections of {destination.endpoint}: {error}",
                         server=str(destination.endpoint),
                     )
@@ -177,7 +185,10 @@ class FlowExpiry(Component):
         if self._removed and EXPIRE_CONNECTIONS in self._errors:
             wanted.add(EXPIRE_CONNECTIONS)  # those connections are still there
         self._switches.require(wanted)
+        writer = self._balancer.writer
+        if self._balancer.order.obstacles and not writer.closed and not self.removal_ends_connections():
+            writer.mark_all_dirty()
         before, self._errors = self._errors, self._switches.errors
         if before != self._errors:
             for problem in self.problems():
-                log.warning(f"{problem}: {problem.remedy}")
+                log.condition(problem.kind, f"{problem}: {problem.remedy}")

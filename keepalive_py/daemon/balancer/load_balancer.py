@@ -29,6 +29,7 @@ from keepalive_py.daemon.balancer.reload_changes import (
     move_services,
     removed_servers,
 )
+from keepalive_py.daemon.balancer.server_order import ServerOrder
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.daemon.balancer.takeover import recall_from
 from keepalive_py.daemon.host import Host
@@ -42,6 +43,7 @@ from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health import lifecycle, suspension
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.events import CheckPassed, Event
+from keepalive_py.health.membership import settle
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields
 from keepalive_py.health.messages.names import vs_name
@@ -99,8 +101,12 @@ class LoadBalancer:
             dataplane, self.desired.batches, on_synced, log.warning, reconcile_interval, self.on_drift
         )
         self.writer.step_error_log.on_error = self.on_step_error
+        self.desired.withheld = lambda: self.writer.withheld()
+        self.order = ServerOrder(self.flow_expiry.removal_ends_connections)
+        if dataplane.name == "ipvs":
+            self.writer.mirror.reorder = self.order.steps
         self.table_task = TableTask(self.writer)
-        self.guards = GuardClock(engine.clock, self.on_guards_moved)
+        self.guards = GuardClock(engine.clock, self.on_pools_changed)
         self.statistics = DaemonStatistics(self.writer.drift)
         self.health_store = HealthStore(
             state, lambda: self.services, engine.clock, self.probes.next_run, self.statistics
@@ -126,7 +132,12 @@ class LoadBalancer:
         fwmarks = await self.desired.allocate_fwmarks(config, table)
         recall = recall_from(table, config, fwmarks) if table and self._host.is_takeover() else saved.restore
         services, events = lifecycle.start(
-            config, self.engine.clock(), self.present, self.event_checks.files.known, recall
+            config,
+            self.engine.clock(),
+            self.present,
+            self.event_checks.files.known,
+            recall,
+            self.overrides.assign,
         )
         self.probes.remembered = saved.due
         if saved.servers:
@@ -173,13 +184,19 @@ class LoadBalancer:
 
         def move(old: list[ServiceState], part: Config) -> list[ServiceState]:
             services, events = reload_health(
-                old, part, self.engine.clock(), self.present, self.event_checks.files.known
+                old,
+                part,
+                self.engine.clock(),
+                self.present,
+                self.event_checks.files.known,
+                self.overrides.assign,
             )
             self.handle_events(events)
             event_driven.extend(self.probes.configure(services))
             return services
 
         async with self.writer.paused():
+            had_overrides = bool(self.overrides.overrides.by_key)
             kept = find_unchanged(self.services, config.virtual_servers)
             before = [service for service in self.services if service not in kept]
             names = {vs_name(service.vs) for service in before}
@@ -189,6 +206,8 @@ class LoadBalancer:
             has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
             self.running.replace(loaded)  # no await up to `activate`: services and configuration must match
             self.activate(self.services if has_same_keys else services, fwmarks)
+        if had_overrides or self.overrides.overrides.by_key:  # they may have changed while the services moved
+            self._follow_overrides(changed)
         self.probes.forget_removed()
         self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
         await self.event_checks.follow(event_driven, config)
@@ -262,8 +281,8 @@ class LoadBalancer:
         with log.guard("the announcer"):
             self.on_change()
 
-    def on_guards_moved(self, services: Sequence[ServiceState], events: Sequence[Event]) -> None:
-        """Handle what time has changed: a slow start goes on, a server is no longer suppressed."""
+    def on_pools_changed(self, services: Sequence[ServiceState], events: Sequence[Event]) -> None:
+        """Handle a change that no check has caused: that of a guard, an override or an ejection."""
         self.handle_events(events)
         for service in services:
             if service in self.index:  # a reload may have removed it
@@ -271,8 +290,16 @@ class LoadBalancer:
         self.health_store.mark_dirty(services)
 
     def on_override(self, overrides: Iterable[Override]) -> None:
-        for index in self.desired.find(overrides):
-            self.writer.mark_dirty(index)
+        self._follow_overrides([self.services[index] for index in self.desired.find(overrides)])
+
+    def _follow_overrides(self, services: Sequence[ServiceState]) -> None:
+        events: list[Event] = []
+        for service in services:
+            self.overrides.assign(service)
+            events += settle(service, self.engine.clock(), Reason.OPERATOR)
+        if services:
+            self.on_pools_changed(services, events)
+            self.guards.watch(services)
 
     def on_step_error(self, reason: str, text: str) -> None:
         """Record a step that the kernel refused; `reason` is the name of its errno."""

@@ -25,11 +25,11 @@ from keepalive_py.daemon.mibs.common import (
 from keepalive_py.daemon.status.context import NO_COUNTERS
 from keepalive_py.daemon.status.snapshot import (
     SnapshotContext,
-    effective_weight,
     server_counters,
     service_counters,
     slots_of,
 )
+from keepalive_py.health.decision import State, shown
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Family
 from keepalive_py.plan.desired import Slot
@@ -91,12 +91,11 @@ class Server:
         return server_counters(self.config, service.slots, service.context) or {}
 
     def weight(self) -> int | None:
-        """Return the weight that an override gives it, or else its own."""
+        """Return its weight in the table. As with keepalived, a server that health keeps out has its own."""
         if self.state is None:
             return None
-        overrides = self.service.context.balancer.overrides.overrides
-        override, weight = effective_weight(self.service.state, self.state, overrides)
-        return self.state.weight if override is None else override.weight or weight or 0
+        state, weight = shown(self.service.state, self.state)
+        return self.state.permitted_weight if state in (State.DOWN, State.WAITING) else weight or 0
 
 
 def _counter(kind: Type, name: str, shift: int = 0, mask: int = -1) -> tuple[Type, Callable[[Any], Content]]:

@@ -18,8 +18,8 @@ from keepalive_py.daemon.status.selection import Selector, is_server, is_service
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Action, Key, Override, Overrides, usable
-from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight
+from keepalive_py.health.service_state import ServiceState, Tier
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["OverrideRequests", "target_of"]
@@ -200,9 +200,8 @@ class OverrideRequests:
         emptied = [
             vs_name(service.vs)
             for service in self._balancer.services
-            if (weights := after.weights(service))
-            and not usable(service, weights)
-            and usable(service, present.weights(service))
+            if service.reported_tier is not Tier.SORRY
+            if _has_a_server(service, present) and not _has_a_server(service, after)
         ]
         if emptied:
             more = f" and {len(emptied) - MAX_NAMED} more" if len(emptied) > MAX_NAMED else ""
@@ -218,6 +217,12 @@ class OverrideRequests:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._balancer.writer.wait_synced(), SYNC_TIMEOUT)
         return self._balancer.writer.is_synced
+
+
+def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
+    """Return whether a real server could serve under these overrides. A suppressed one would return."""
+    able = (each for each in service.servers if (each.alive or each.held) and each.ejection is None)
+    return any(permitted_weight(overrides.of(service.vs, each.rs.endpoint), each.weight) for each in able)
 
 
 def _matching_keys(services: Sequence[ServiceState], text: str) -> list[Key]:

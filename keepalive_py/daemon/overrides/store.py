@@ -14,8 +14,9 @@ from typing import Any, ClassVar, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.health.membership import assign_overrides
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Key, Override, Overrides, Weights, from_json, usable
+from keepalive_py.health.override import Key, Override, Overrides, from_json
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -85,21 +86,20 @@ class OverrideStore(Component):
 
     # ------------------------------------------------------------ table
 
-    def weights(self, service: ServiceState, *, is_udp: bool = False) -> Weights:
-        """Return the weights of those real servers that have an override."""
-        weights = self.overrides.weights(service, self._clock() if is_udp else None)
-        if weights or self.emptied:
-            self._report_empty_pool(service, weights)
-        return weights
+    def assign(self, service: ServiceState) -> None:
+        """Give the real servers of a service their overrides."""
+        assign_overrides(service, self.overrides, self._clock())
 
-    def _report_empty_pool(self, service: ServiceState, weights: Weights) -> None:
+    def report_empty_pool(self, service: ServiceState) -> None:
+        if service.usable and not self.emptied:
+            return
         name = vs_name(service.vs)
-        is_empty = bool(weights) and not usable(service, weights) and usable(service, {}) > 0
+        is_empty = not service.usable and any(each.serving and each.weight for each in service.servers)
         if is_empty and name not in self.emptied:
             self.emptied.add(name)
             text = f"VS {name}: every server that is up is drained or disabled"
             self._report("pool_emptied_by_override", text, service=name)
-            log.warning(text, service=name)
+            log.condition("no_server", text, service=name)
         elif not is_empty and name in self.emptied:
             self.emptied.discard(name)
             self._report("pool_refilled", f"VS {name} has a usable server again", service=name)

@@ -226,6 +226,8 @@ def real_server(rs: RealServer, row: Json) -> Lines:
         f"WEIGHT = {rs.weight} EFF WEIGHT = {row['weight']}"
     )
     yield f"   forwarding method = {forwarding(rs)}"
+    if rs.is_backup:
+        yield "   backup server"
     yield f"   Alpha is {on(rs.alpha)}"
     yield f"   connection limit range = {rs.lthreshold} -> {rs.uthreshold}"
     yield f"   Inhibit on failure is {on(rs.inhibit_on_failure)}"
@@ -236,7 +238,7 @@ def real_server(rs: RealServer, row: Json) -> Lines:
     yield f"   effective weight = {row['weight']}"
     yield f"   alive = {int(row['alive'])}"
     yield f"   num failed checkers = {row['failed_checks']}"
-    yield f"   RS set = {int(row['pool_weight'] is not None)}"
+    yield f"   RS set = {int(row['effective_weight'] is not None)}"
 
 
 def scripts(name: str, script: Script | None) -> Lines:

@@ -12,7 +12,9 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.dataplane.step_errors import service_of
+from keepalive_py.health.decision import is_served
 from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.service_state import Tier
 from keepalive_py.health.verdict import Unknown
 from keepalive_py.plan.steps import AddService
 from keepalive_py.problem import Problem, Severity, merged
@@ -36,9 +38,26 @@ class BalancerProblems(Component):
             remedy = "mend the cause; the update is repeated"
             yield Problem("table_unknown", what, "", writer.error, remedy, Severity.CRITICAL)
         yield from merged(_refused_steps(list(writer.step_error_log.logged.values())))
+        yield from merged(self._services_without_server())
+        yield from merged(self._balancer.order.problems(writer.mirror.present))
         yield from merged(self._checks_without_result())
         yield from self._late_checks()
         yield from self._configuration()
+
+    def _services_without_server(self) -> Iterator[Problem]:
+        """A closed service has the problem of its access list."""
+        remedy = "see why with: keepalive-ctl servers"
+        for service in self._balancer.services:
+            if service.suspended or service.closed:
+                continue
+            if service.reported_tier is Tier.SORRY:
+                what = "only the sorry server gets connections"
+                yield Problem("no_server", what, vs_name(service.vs), "", remedy)
+            elif not is_served(service):
+                what = "no server gets connections, so clients are refused"
+                is_known = service.servers and all(each.has_run or each.up for each in service.checkers())
+                severity = Severity.CRITICAL if is_known else Severity.WARNING
+                yield Problem("no_server", what, vs_name(service.vs), "", remedy, severity)
 
     def _checks_without_result(self) -> Iterator[Problem]:
         what = "a check cannot run, so a failure of the server goes unnoticed"

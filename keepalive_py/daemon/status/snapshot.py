@@ -30,10 +30,10 @@ from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.decision import before_override, is_served, shown, sorry_weight, tier_of
 from keepalive_py.health.guards import damping, depool
 from keepalive_py.health.history import History, Run
 from keepalive_py.health.messages.names import rs_name, vs_name
-from keepalive_py.health.override import Override, Overrides, changes, weight_of
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.notify.notifier import Notifier
@@ -150,7 +150,7 @@ def virtual_server(service: ServiceState, context: SnapshotContext) -> Json:
         "protocol": vs.protocol.name,
         "scheduler": vs.scheduler,
         "forwarding": vs.forwarding.value,
-        "quorum_up": service.quorum_up,
+        **pool_of(service),
         "quorum": vs.quorum,
         "hysteresis": vs.hysteresis,
         "alive_weight": service.alive_weight,
@@ -169,7 +169,7 @@ def measured_service(service: ServiceState, context: SnapshotContext, *, servers
     vs, vs_slots = service.vs, slots_of(service.vs, context)
     return {
         "service": vs_name(vs),
-        "quorum_up": service.quorum_up,
+        **pool_of(service),
         "quorum": vs.quorum,
         "alive_weight": service.alive_weight,
         "suspended": service.suspended,
@@ -180,6 +180,11 @@ def measured_service(service: ServiceState, context: SnapshotContext, *, servers
             real_server(service, each, context, vs_slots) for each in service.servers if servers
         ],
     }
+
+
+def pool_of(service: ServiceState) -> Json:
+    """Return whether it has its quorum, which servers are to serve, and whether any does."""
+    return {"quorum_up": service.quorum_up, "tier": tier_of(service).value, "served": is_served(service)}
 
 
 def guards_of(service: ServiceState) -> Json:
@@ -218,14 +223,14 @@ def sorry_server(service: ServiceState) -> Json | None:
     sorry = service.vs.sorry_server
     if sorry is None:
         return None
-    return {"server": rs_name(service.vs, sorry.endpoint), "in_use": service.sorry_in_use}
+    return {"server": rs_name(service.vs, sorry.endpoint), "in_use": bool(sorry_weight(service))}
 
 
 def real_server(
     service: ServiceState, server: ServerState, context: SnapshotContext, vs_slots: tuple[Slot, ...] = ()
 ) -> Json:
     rs, name = server.rs, rs_name(service.vs, server.rs.endpoint)
-    override, weight = effective_weight(service, server, context.balancer.overrides.overrides)
+    override, (state, weight) = server.override, shown(service, server)
     latest_changes = (
         context.balancer.event_log.changes_of(vs_name(service.vs), name) if context.history else []
     )
@@ -234,6 +239,8 @@ def real_server(
         "address": str(rs.endpoint.address),
         "port": rs.endpoint.port,
         "forwarding": rs.forwarding.value,
+        "backup": rs.is_backup,
+        "state": state.value,
         "alive": server.alive,
         "serving": server.serving,
         "kept_despite_failure": server.held,
@@ -243,7 +250,7 @@ def real_server(
         "failed_checks": server.failed,
         "weight": server.weight,
         "configured_weight": rs.weight,
-        "pool_weight": service.pool_weight(server),
+        "pool_weight": before_override(service, server, tier_of(service))[1],
         "effective_weight": weight,
         "override": None if override is None else override.as_json(),
         "age_seconds": round(context.now - server.since, 3),
@@ -252,16 +259,6 @@ def real_server(
         "changes": latest_changes,
         "checks": [check(checker, context) for checker in server.checkers],
     }
-
-
-def effective_weight(
-    service: ServiceState, server: ServerState, overrides: Overrides
-) -> tuple[Override | None, int | None]:
-    """Return the override of a server, and its weight in the table (None: it is not there)."""
-    override = overrides.of(service.vs, server.rs.endpoint) if overrides.by_key else None
-    if override is not None and changes(service, server, override):
-        return override, weight_of(override)
-    return override, service.pool_weight(server)
 
 
 def check(checker: CheckerState, context: SnapshotContext) -> Json:

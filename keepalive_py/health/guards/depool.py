@@ -4,8 +4,9 @@ If a server goes down and too few would remain, it is *held*: it stays in the po
 counts for the quorum. So a broken check, a full firewall table or a spreading overload removes only a
 part of the servers.
 
-Only servers with a weight count; the number that has to stay is rounded up. Only a server in the pool
-can be held. When others recover, the servers held longest are released first.
+The pool is the primaries with a weight in the file; the number that has to stay is rounded up. Only servers
+that get connections count as staying, and only they can be held.
+When others recover, the servers held longest are released first.
 """
 
 from __future__ import annotations
@@ -18,20 +19,21 @@ def needed(vs: VirtualServer) -> int:
     """Return how many servers have to stay in the pool; 0 without a threshold."""
     if not vs.depool_threshold:
         return 0
-    size = sum(rs.weight > 0 for rs in vs.real_servers)
+    size = sum(rs.weight > 0 and not rs.is_backup for rs in vs.real_servers)
     return -(-size * vs.depool_threshold // 100)
 
 
 def serving_count(service: ServiceState) -> int:
-    """Return how many servers serve with a weight above 0."""
-    return sum(server.serving and server.weight > 0 for server in service.servers)
+    """Return how many primaries are usable."""
+    return service.primaries + service.kept
 
 
 def must_hold(service: ServiceState, server: ServerState) -> bool:
     """Return whether `server`, which went down, has to be held in the pool."""
     return (
         bool(service.vs.depool_threshold)
-        and server.weight > 0
+        and server.permitted_weight > 0
+        and not server.rs.is_backup
         and serving_count(service) < needed(service.vs)
     )
 
@@ -44,7 +46,7 @@ def releasable(service: ServiceState) -> list[ServerState]:
     spare = serving_count(service) - needed(service.vs)
     leaving: list[ServerState] = []
     for server in sorted(held, key=lambda server: server.since):
-        if server.weight == 0:
+        if not server.is_usable or server.rs.is_backup:
             leaving.append(server)
         elif spare > 0:
             leaving.append(server)

@@ -16,7 +16,11 @@ STEPS: Final = 10
 
 def begin(service: ServiceState, server: ServerState, now: float) -> bool:
     """Begin the slow start of `server`, which joins the pool. Return False if it gets all its weight."""
-    alone = not any(other.serving and other.weight for other in service.servers if other is not server)
+    alone = not any(
+        other.is_usable and other.rs.is_backup == server.rs.is_backup
+        for other in service.servers
+        if other is not server
+    )
     if not service.vs.slow_start or alone:
         return False
     server.ramp_since = now

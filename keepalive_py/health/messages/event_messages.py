@@ -19,6 +19,8 @@ from keepalive_py.health.events import (
     CheckPassed,
     CheckReported,
     Event,
+    Failback,
+    Failover,
     GroupMemberAdded,
     GroupMemberRemoved,
     PartPassed,
@@ -200,6 +202,12 @@ def _withdrawn_mail(event: ServiceWithdrawn) -> str:
     return f"Lost quorum {quorum}+{hysteresis}={quorum + hysteresis} <= 0"
 
 
+def _failover(event: Failover | Failback) -> str:
+    verb = "Enabling" if isinstance(event, Failover) else "Disabling"
+    count = f"{event.usable} of {event.size} real servers can serve"
+    return f"{verb} backup servers of VS {vs_name(event.vs)}: {count}"
+
+
 def _sorry_in(event: SorryServerIn) -> Line:
     verb = "Enabling" if event.sorry.inhibit else "Adding"
     return f"{verb} sorry server {rs_name(event.vs, event.sorry.endpoint)} to VS {vs_name(event.vs)}"
@@ -258,6 +266,8 @@ LOG: Final[Mapping[type[Event], Callable[[Any], Line]]] = {
     ServerWithdrawn: _server_withdrawn,
     QuorumGained: _quorum_gained,
     QuorumLost: _quorum_lost,
+    Failover: _failover,
+    Failback: _failover,
     SorryServerIn: _sorry_in,
     SorryServerOut: _sorry_out,
     PoolRestored: lambda event: f"Adding alive servers to the pool for VS {vs_name(event.vs)}",
@@ -275,6 +285,8 @@ STATES: Final[Mapping[type[Event], str]] = {
     QuorumGained: "UP",
     QuorumLost: "DOWN",
     ServiceWithdrawn: "DOWN",
+    Failover: "FAILOVER",
+    Failback: "FAILBACK",
 }
 
 SCRIPTS: Final[Mapping[type[Event], Callable[[Any], Script | None]]] = {
@@ -283,11 +295,15 @@ SCRIPTS: Final[Mapping[type[Event], Callable[[Any], Script | None]]] = {
     ServerWithdrawn: lambda event: event.rs.notify_down,
     QuorumGained: lambda event: event.vs.quorum_up,
     QuorumLost: lambda event: event.vs.quorum_down,
+    Failover: lambda event: event.vs.failover_up,
+    Failback: lambda event: event.vs.failover_down,
     ServiceWithdrawn: lambda event: event.vs.quorum_down,
 }
 
 QUORUM_MAILS: Final[Mapping[type[Event], Callable[[Any], str]]] = {
     QuorumGained: _gained_mail,
     QuorumLost: _lost_mail,
+    Failover: _failover,
+    Failback: _failover,
     ServiceWithdrawn: _withdrawn_mail,
 }

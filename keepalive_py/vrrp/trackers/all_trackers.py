@@ -112,8 +112,8 @@ class AllTrackers:
         self._unchecked = {}
         for service in self._services():
             if (name := tracked_name(service.vs)) in self._tracked_services:
-                found[name] = found.get(name, True) and service.quorum_up
-                is_open = name in unchecked and (("service", name) in self.values or not service.quorum_up)
+                found[name] = found.get(name, True) and service.is_up
+                is_open = name in unchecked and (("service", name) in self.values or not service.is_up)
                 if is_open and not all(checker.has_run for checker in service.checkers()):
                     self._unchecked[name] = unchecked[name]
         for name in self._tracked_services - self._unchecked.keys():

@@ -125,6 +125,7 @@ def checked(server: str = RS, pace: str = PACE, inner: str = "") -> str:
 
 TWO = service(f"{RS} {{ weight 3 }} real_server 10.2.1.# 80 {{ }}")
 FAILING = service(checked(pace=QUICK) + "real_server 10.2.1.# 80 { }")
+BACKUP = "backup_real_server 10.2.1.# 80 { }"
 ONLY_FAILING = service(checked(pace=QUICK))
 WITH_DEAD = service(f"{RS} {{ }} {checked(DEAD)}")
 ONLY_DEAD = service(checked(DEAD))
@@ -190,6 +191,10 @@ add("virtual_server", "services", service(), VS, {
     "smtp_alert": V(context=ONLY_FAILING, also=MAIL, drill=FAIL, scene="shared 1"),
     "allow_empty": V(unseen="without it an empty service is an error, which a reload refuses"),
     "real_server": whole("real_server 10.2.1.# 80 { }", "real_server 10.2.1.# 81 { }"),
+    "backup_real_server": whole(BACKUP, BACKUP.replace(" 80", " 81")),
+    "failover_threshold": V(50, 100, context=WITH_DEAD, inner=BACKUP),
+    "failover_up": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, drill=FAIL),
+    "failover_down": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, drill=FAIL),
     "weight": V(2, 3),
     "sorry_server": V("10.2.0.# 80", "10.2.1.# 80", context=ONLY_DEAD),
     "sorry_server_inhibit": V(inner="sorry_server 10.2.1.# 80"),

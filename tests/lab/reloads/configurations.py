@@ -130,6 +130,6 @@ def declared(grammar: Grammar | None = None, prefix: str = "") -> dict[str, Keyw
     for name, keyword in grammar.keywords.items():
         if name == keyword.name and not keyword.no_effect_reason:
             found[prefix + name] = keyword
-            if name in grammar.blocks:
+            if name in grammar.blocks and name != "backup_real_server":  # its block is that of real_server
                 found |= declared(grammar.blocks[name], f"{prefix}{name}/")
     return found

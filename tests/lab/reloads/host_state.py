@@ -13,6 +13,7 @@ import os
 import re
 import socket
 import stat
+import zlib
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -142,13 +143,15 @@ def _words(value: object) -> str:
 def _nftables_services(objects: list[tuple[str, dict]]) -> Iterator[tuple[str, object]]:
     """Describe services without their numbers and the room for their slots, which only grows."""
     sets = {each["name"]: each.get("elem", ()) for kind, each in objects if kind in ("set", "map")}
-    services = {}
+    services, hashed = {}, {}
     for name, elements in sets.items():
         for each in elements if name.startswith("services_") else ():
             number, _, settings = each["elem"]["comment"].split(" ", 2)
             service = f"{name.removeprefix('services_')} {_words(each['elem']['val'])}"
             services[int(number.removeprefix("number="))] = service
             yield f"service {service}", settings
+            if re.search("scheduler=[sdm]h ", settings):
+                hashed[int(number.removeprefix("number="))] = {}
     slots = defaultdict(Counter)
     for name, elements in sets.items():
         for each in elements if name.startswith("servers") else ():
@@ -157,7 +160,11 @@ def _nftables_services(objects: list[tuple[str, dict]]) -> Iterator[tuple[str, o
             yield f"server {services.get(number)} to {address} {port}", int(weight)
             yield f"method {services.get(number)} to {address} {port}", method
         for slot, target in elements if name.startswith("slots") else ():
-            slots[int(name.rpartition("_")[2]) * 32 + slot // 100_000][_words(target)] += 1
+            number = int(name.rpartition("_")[2]) * 32 + slot // 100_000
+            slots[number][_words(target)] += 1
+            hashed.get(number, {})[slot % 100_000] = _words(target)
+    for number, targets in hashed.items():
+        yield f"hashed clients {services[number]}", zlib.crc32(repr(sorted(targets.items())).encode())
     for number, counts in slots.items():
         shares = {target: round(count / counts.total(), 1) for target, count in counts.items()}
         yield f"shares {services.get(number)}", shares
@@ -194,9 +201,18 @@ def ipvs_servers() -> dict[str, int]:
     return weights
 
 
+def _hashed_clients() -> Iterator[tuple[str, object]]:
+    """The order of the servers decides where clients go. With expire_nodest_conn the daemon leaves it."""
+    if Path("/proc/sys/net/ipv4/vs/expire_nodest_conn").read_text() == "0\n":
+        for service, lines in re.findall(r"(?m)^(.*) [sdm]h .*\n((?:  -> .*\n)*)", IPVS.read_text()):
+            servers = [words[1] for words in map(str.split, lines.splitlines()) if words[3] != "0"]
+            yield f"hashed clients {service}", servers
+
+
 def ipvs_facts() -> Iterator[tuple[str, object]]:
     if IPVS.exists():
         yield from ipvs_servers().items()
+        yield from _hashed_clients()
         yield from ((f"ipvs {line}", "") for line in run("ipvsadm -Sn").splitlines())
         for words in map(str.split, run("ipvsadm -Ln --thresholds").splitlines()[3:]):
             if words[0] == "->":

@@ -15,7 +15,7 @@ KEY = ServiceKey(Family.INET, fwmark=1)
 
 
 def service(*, quorum_up: bool) -> Any:
-    return SimpleNamespace(quorum_up=quorum_up, sorry_in_use=False, checkers=lambda: ())
+    return SimpleNamespace(is_up=quorum_up, checkers=lambda: ())
 
 
 def test_a_reload_does_not_mix_up_services() -> None:

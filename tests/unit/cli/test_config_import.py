@@ -11,6 +11,7 @@ from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.render import position
 from keepalive_py.config.tools.table_import import from_ipvsadm, text_of
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.plan.desired import desired
 from keepalive_py.plan.diff import diff
@@ -29,7 +30,7 @@ SAVED = """\
 def table_of(text):
     config = loaded(text).config
     services, _ = start(config, 0.0)
-    return desired(config, services)
+    return desired(config, map(decide, services))
 
 
 def test_the_output_of_ipvsadm_becomes_the_same_table():
@@ -47,7 +48,7 @@ def test_the_output_of_ipvsadm_becomes_the_same_table():
 @given(configs())
 def test_a_table_survives_the_way_through_a_configuration(config):
     services, _ = start(config, 0.0)
-    table = desired(config, services)
+    table = desired(config, map(decide, services))
 
     async def kept():
         plane = MemoryDataplane()

@@ -6,6 +6,7 @@ from strategies import loaded
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.writer import write
+from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.plan.desired import desired
 from keepalive_py.plan.table import NO_OPTIONS, OPTION_NAMES, ServiceOptions
@@ -64,7 +65,7 @@ def test_every_form_of_a_line_of_local_addresses():
 def test_the_interface_of_a_local_address_reaches_the_table():
     config = of_service().config
     services, _ = start(config, 0.0)
-    (entry,) = desired(config, services).values()
+    (entry,) = desired(config, map(decide, services)).values()
     assert {str(address): name for address, name in entry.interfaces.items()} == {
         f"198.51.100.{last}": "eth1" for last in range(16, 20)
     }
@@ -109,7 +110,7 @@ def test_what_a_dataplane_can_hold_is_asked_of_it_and_nothing_else():
     services, _ = start(config, 0.0)
 
     def options(holds):
-        (entry,) = desired(config, services, holds=holds).values()
+        (entry,) = desired(config, map(decide, services), holds=holds).values()
         return entry.service.options
 
     assert options(OPTION_NAMES) == ServiceOptions(syn_proxy=True, established_timeout=90, quic=True)
@@ -155,7 +156,7 @@ def test_local_addresses_of_a_service_without_fnat_are_not_used():
     answer = loaded(GROUP + (SERVICE % "").replace("FNAT", "DR"))
     assert codes(answer) == ["local-addresses-unused"]
     services, _ = start(answer.config, 0.0)
-    (entry,) = desired(answer.config, services).values()
+    (entry,) = desired(answer.config, map(decide, services)).values()
     assert entry.local_addresses == ()
 
 

@@ -20,6 +20,7 @@ from keepalive_py.config.model import (
 )
 from keepalive_py.health import lifecycle
 from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.decision import decide
 from keepalive_py.health.events import Event
 from keepalive_py.health.membership import tick
 from keepalive_py.health.messages.event_messages import fifo_line, log_line, mail, script
@@ -230,7 +231,7 @@ class Scenario:
 
     def _tell(self, events: Iterable[Event]) -> None:
         self.events += events
-        self.table = apply(diff(desired(self.config, self.services), self.table), self.table)
+        self.table = apply(diff(desired(self.config, map(decide, self.services)), self.table), self.table)
 
     def _told(self, word: Callable[[Event], object]) -> list:  # type: ignore[type-arg]
         return [text for event in self.events if (text := word(event)) is not None]

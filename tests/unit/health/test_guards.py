@@ -6,6 +6,7 @@ import pytest
 from health_scenario import REFUSED, VIP, Check, Scenario, config, name, rs, vs
 
 from keepalive_py.config.model import SorryServer
+from keepalive_py.health.decision import decide
 from keepalive_py.health.events import ServerReleased
 from keepalive_py.health.guards import damping, depool
 from keepalive_py.health.membership import is_moving
@@ -115,7 +116,7 @@ def test_held_servers_count_for_the_quorum() -> None:
     scenario = Scenario(config(vs(rs(1), rs(2), depool_threshold=50, sorry_server=sorry))).until(3)
     after_failures(scenario, 1, 2)
     assert scenario.pool() == {2: 1}
-    assert not scenario.services[0].sorry_in_use
+    assert not decide(scenario.services[0]).sorry_weight
 
 
 def test_with_inhibit_on_failure_a_held_server_keeps_its_weight() -> None:

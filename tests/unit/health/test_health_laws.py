@@ -11,10 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keepalive_py.config.model import Config, RealServer, SorryServer, VirtualServer
+from keepalive_py.health.decision import decide
 from keepalive_py.health.events import ServerDown, ServerEvent, ServerUp
 from keepalive_py.health.guards import depool
 from keepalive_py.health.lifecycle import start
-from keepalive_py.health.membership import tick
+from keepalive_py.health.membership import assign_overrides, tick
 from keepalive_py.health.messages.event_messages import fifo_line
 from keepalive_py.health.override import Action, Override, Overrides
 from keepalive_py.health.reload import reload
@@ -133,12 +134,13 @@ def check_invariants(service: ServiceState) -> None:
         assert any(server.serving and server.weight for server in service.servers)
     total = sum(server.weight for server in service.servers if server.serving)
     assert service.alive_weight == total
+    assert service.usable == sum(server.is_usable for server in service.servers)
     if service.quorum_up:
         assert total > 0
         assert total >= vs.quorum - vs.hysteresis
     else:
         assert total < max(1, vs.quorum + vs.hysteresis)
-    assert (service.sorry_weight() == 1) is (vs.sorry_server is not None and not service.quorum_up)
+    assert (decide(service).sorry_weight == 1) is (vs.sorry_server is not None and not service.quorum_up)
 
 
 @settings(deadline=None)
@@ -170,11 +172,12 @@ def test_computing_the_table_changes_nothing(first: Config, actions: list, share
     for now, action in enumerate(actions, 1):
         services, _ = act(services, action, float(now))
         config = action[1] if action[0] == "reload" else config
+    for service in services:
+        assign_overrides(service, overrides, 0.0)
     before = all_attributes(services)
     tables = []
     for _ in range(2):
-        weights = {index: overrides.weights(service) for index, service in enumerate(services)}
-        tables.append(desired(config, services, overrides=weights))
+        tables.append(desired(config, map(decide, services)))
     assert tables[0] == tables[1]
     assert all_attributes(services) == before
 
@@ -188,12 +191,12 @@ def test_a_reload_of_the_same_meaning_changes_nothing(first: Config, actions: li
         act(services, action, float(now))
     for service in services:
         tick(service, 99.0)
-    before = desired(first, services)
+    before = desired(first, map(decide, services))
     again = Config(virtual_servers=tuple(map(copied, first.virtual_servers)))
     services, events = reload(services, again, 99.0)
 
     assert events == []
-    assert diff(desired(again, services), before) == []
+    assert diff(desired(again, map(decide, services)), before) == []
     for service in services:
         check_invariants(service)
 
@@ -264,12 +267,12 @@ def test_up_and_down_tell_who_serves(first: Config, actions: list) -> None:  # t
 def test_the_kernel_follows_and_no_pool_is_empty_while_it_has_servers(first: Config, actions: list) -> None:  # type: ignore[type-arg]
     config = first
     services, _ = start(config, 0.0, {HERE})
-    table = apply(diff(desired(config, services), {}), {})
+    table = apply(diff(desired(config, map(decide, services)), {}), {})
     for now, action in enumerate(actions, 1):
         services, _ = act(services, action, float(now))
         if action[0] == "reload":
             config = action[1]
-        want = desired(config, services)
+        want = desired(config, map(decide, services))
         steps = diff(want, table)
         needs = {
             key

@@ -6,6 +6,7 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.health.takeover import continue_from_table
 
@@ -32,5 +33,5 @@ def test_the_pool_stays_as_it_is(alpha, lines, check, weights):
         continue_from_table(service, lambda rs: weights[rs.endpoint.address.packed[3]])
 
     (service,), _ = start(config, 0.0, recall=recall)
-    assert service.weights() == weights
+    assert decide(service).weights == weights
     assert not any(checker.has_run for checker in service.checkers())

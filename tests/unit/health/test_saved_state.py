@@ -16,6 +16,7 @@ from test_health_laws import HERE, act, actions, check_invariants, configs
 
 from keepalive_py.config.model import Config, SorryServer
 from keepalive_py.health.checker_state import CheckState
+from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.health.membership import tick
 from keepalive_py.health.saved_state import SavedState, check_key, remembered
@@ -53,7 +54,7 @@ def test_the_next_process_wants_the_very_same_table(first: Config, actions: list
         tick(service, 99.0)
     again = started_again(current, kept(services, 99.0), passed=0.0)
 
-    assert desired(current, again) == desired(current, services)
+    assert desired(current, map(decide, again)) == desired(current, map(decide, services))
     for service in again:
         check_invariants(service)
 
@@ -94,7 +95,7 @@ def test_a_server_that_was_down_is_not_taken_for_up() -> None:
     memory = SavedState(kept(before.services, 100.0), 5.0, WALL + 10)
     (service,), events = start(first, 5.0, recall=memory.restore)
 
-    assert service.weights() == [1, None]
+    assert decide(service).weights == [1, None]
     assert (memory.servers, memory.down) == (2, 1)
     assert [type(event).__name__ for event in events] == ["QuorumGained"]
     down = service.servers[1]
@@ -134,7 +135,7 @@ def test_what_is_configured_otherwise_begins_anew() -> None:
     before = Scenario(config(vs(rs(1, Check(name="a")), rs(2))), down={1, 2}).until(10)
     after = config(vs(rs(1, Check(name="b")), rs(2)))
     (service,) = started_again(after, kept(before.services, 10.0))
-    assert service.weights() == [1, None]
+    assert decide(service).weights == [1, None]
     assert not service.servers[0].checkers[0].has_run
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 import pytest
@@ -20,6 +19,7 @@ from keepalive_py.config.model import (
     VirtualServer,
     VirtualServerGroup,
 )
+from keepalive_py.health.decision import Decision as Pool
 from keepalive_py.net import AddressRange, Endpoint, Family, Protocol, parse_address
 from keepalive_py.plan.desired import desired, sharing
 from keepalive_py.plan.table import Destination, Service, ServiceKey, Table
@@ -51,20 +51,6 @@ def vs(*servers: RealServer, **settings: object) -> VirtualServer:
     if not given.keys() & {"group", "fwmark", "endpoint"}:
         given["endpoint"] = at("192.0.2.1 80")
     return VirtualServer(real_servers=servers, **given)  # type: ignore[arg-type]
-
-
-@dataclass
-class Pool:
-    """As health would say it."""
-
-    given: list[int | None]
-    sorry: int | None = None
-
-    def weights(self) -> list[int | None]:
-        return self.given
-
-    def sorry_weight(self) -> int | None:
-        return self.sorry
 
 
 def full(service: VirtualServer) -> Pool:
@@ -281,14 +267,6 @@ def test_fullnat_has_the_local_addresses_of_its_family() -> None:
     assert [str(address) for address in entry.local_addresses] == ["10.1.0.1", "10.1.0.2", "10.1.0.3"]
 
 
-def test_an_override_sets_the_weight_of_who_is_in_the_pool() -> None:
-    one, two = vs(rs("10.0.0.1 80"), rs("10.0.0.2 80")), vs(rs("10.0.0.1 80"), protocol=Protocol.UDP)
-    drained = {0: {at("10.0.0.1 80"): 0, at("10.0.0.2 80"): 0}}
-    found = desired(config(one, two), [Pool([1, None]), Pool([1])], overrides=drained)
-
-    assert shown(found) == {"TCP 192.0.2.1:80": {"10.0.0.1:80": 0}, "UDP 192.0.2.1:80": {"10.0.0.1:80": 1}}
-
-
 def test_sharing_names_all_who_have_a_part_in_a_service() -> None:
     mine = vs(rs("10.0.0.1 80"), endpoint=at("192.0.2.5 80"))
     tcp, udp = vs(group="G"), vs(group="G", group_index=1, protocol=Protocol.UDP)
@@ -302,7 +280,7 @@ def test_a_part_is_the_whole_of_the_services_it_has() -> None:
     services = (vs(rs("10.0.0.1 80")), vs(rs("10.0.0.2 80")), vs(rs("10.0.0.3 80"), protocol=Protocol.UDP))
     settings, pools = config(*services), [full(one) for one in services]
     whole = desired(settings, pools)
-    part = desired(settings, pools, only=sharing(settings)[1])
+    part = desired(settings, pools[:2], only=sharing(settings)[1])
 
     assert part == {key: whole[key] for key in part}
     assert [key.protocol for key in part] == [Protocol.TCP]

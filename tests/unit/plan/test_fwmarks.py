@@ -16,6 +16,7 @@ from keepalive_py.config.model import (
     VirtualServer,
     VirtualServerGroup,
 )
+from keepalive_py.health.decision import Decision
 from keepalive_py.net import AddressRange, Endpoint, Family, Protocol, parse_address
 from keepalive_py.plan.apply import apply
 from keepalive_py.plan.desired import desired, sharing
@@ -152,19 +153,12 @@ def test_a_line_without_a_port_means_the_ports_that_no_line_has() -> None:
 
 
 def wanted(one: Config, marks: FwmarkAllocation) -> Table:
-    class Full:
-        def weights(self) -> list[int | None]:
-            return [1]
-
-        def sorry_weight(self) -> None:
-            return None
-
     server = RealServer(
         endpoint=Endpoint(parse_address("10.0.0.1"), 8080), forwarding=Forwarding.DR, weight=1
     )
     services = tuple(dataclasses.replace(vs, real_servers=(server,)) for vs in one.virtual_servers)
     one = dataclasses.replace(one, virtual_servers=services)
-    return desired(one, [Full()] * len(services), marks=marks)
+    return desired(one, [Decision([1])] * len(services), marks=marks)
 
 
 def test_a_group_is_one_service_and_is_led_to_when_all_is_there() -> None:

@@ -140,7 +140,9 @@ def declared_keywords(grammar):
             continue
         is_common = issubclass(grammar.block, NetworkCheckConfig) and name in common
         yield f"{'TCP_CHECK' if is_common else grammar.title}/{name}"
-        if isinstance(keyword.kind, Block):
+        if (
+            isinstance(keyword.kind, Block) and name != "backup_real_server"
+        ):  # it has the block of real_server
             yield from declared_keywords(grammar.inner(keyword))
 
 

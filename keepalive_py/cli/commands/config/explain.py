@@ -24,7 +24,7 @@ from keepalive_py.config.tools.provenance import Setting, explained
 from keepalive_py.config.tools.reference import row
 from keepalive_py.daemon.reload.loading import read, read_with_places
 
-SERVER = "real_server "
+SERVER = ("real_server ", "backup_real_server ")
 
 
 def explain_arguments(parser: argparse.ArgumentParser) -> None:
@@ -91,7 +91,7 @@ def is_selected(setting: Setting, args: argparse.Namespace) -> bool:
 
 def server_of(setting: Setting) -> str:
     """Return the real server that the setting belongs to, such as 10.0.0.1:80, or ""."""
-    blocks = (name.removeprefix(SERVER) for name in setting.block if name.startswith(SERVER))
+    blocks = (name.split()[1] for name in setting.block if name.startswith(SERVER))
     return next(blocks, "")
 
 

@@ -12,10 +12,12 @@ from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.cli.commands.daemon.describe import (
     check_result,
+    idle_reason,
     override_action,
     recovery_progress,
     server_state,
     state_age,
+    state_of,
 )
 from keepalive_py.cli.commands.daemon.lists import service_option
 from keepalive_py.cli.terminal import Colorizer, format_duration, format_milliseconds, pluralize, sparkline
@@ -76,7 +78,9 @@ def pool_lines(server: Row) -> Iterator[str]:
     weight = server["effective_weight"]
     pool = "not in the pool" if weight is None else f"in the pool with weight {weight}"
     yield f"{pool} (configured {server['configured_weight']})"
-    if server["kept_despite_failure"]:
+    if reason := idle_reason(server):
+        yield reason
+    if state_of(server) == "kept":
         yield "its checks fail; depool_threshold keeps it in the pool, because too few servers are up"
     if server["suppressed"]:
         yield f"flapping (damping_half_life): penalty {server['penalty']:.1f}, back in the pool below 1.5"

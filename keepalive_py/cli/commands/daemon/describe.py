@@ -10,6 +10,13 @@ Row = dict[str, Any]
 
 
 OVERRIDE_STATES = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
+# The colour and the word for each state that the daemon gives a server.
+STATES = {"up": ("green", "up"), "standby": ("green", "standby"), "suppressed": ("yellow", "damped")}
+STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "closed")}
+REASONS = {
+    "waiting": "the sorry server is in use",
+    "closed": "the access list of its service cannot be installed",
+}
 
 
 def service_address(service: Row) -> str:
@@ -25,8 +32,10 @@ def service_address(service: Row) -> str:
 def service_state(service: Row) -> tuple[str, str]:
     if service["suspended"]:
         return "grey", "suspended"
+    if uses_backups(service):
+        return "yellow", "backup servers in use" + ("" if service["quorum_up"] else ", no quorum")
+    sorry = service.get("sorry_server")
     if not service["quorum_up"]:
-        sorry = service["sorry_server"]
         return "red", "no quorum" + (", sorry server in use" if sorry and sorry["in_use"] else "")
     servers, kept = service["real_servers"], service["guards"]["kept_despite_failure"]
     alive, total = sum(server["alive"] for server in servers), len(servers)
@@ -35,26 +44,36 @@ def service_state(service: Row) -> tuple[str, str]:
     )
     more = f", {kept} kept although down" if kept else ""
     more += "".join(f", {count} {state}" for state, count in overrides.items())
+    if sorry and sorry["in_use"]:
+        return "red", f"sorry server in use, {alive} of {total} servers up{more}"
     if servers and not any(server["effective_weight"] for server in servers):
         return "red", f"no server gets connections, {alive} of {total} servers up{more}"
     good = alive == total and not overrides
     return ("green" if good else "yellow"), f"up, {alive} of {total} servers{more}"
 
 
+def uses_backups(service: Row) -> bool:
+    return service.get("tier") in ("backup", "both") and bool(service["served"])
+
+
 def server_state(server: Row) -> tuple[str, str]:
-    if server["kept_despite_failure"]:
-        return "red", "kept"
-    if not server["alive"]:
-        return "red", "down"
-    if server["suppressed"]:
-        return "yellow", "damped"
-    if server["override"] is not None:
+    state = state_of(server)
+    if state == "up" and server["override"] is not None:
         return "yellow", OVERRIDE_STATES[server["override"]["action"]]
-    if server["pool_weight"] is None:
-        return "yellow", "waiting"
-    if server["slow_start_percent"] < 100:
+    if state == "up" and server["slow_start_percent"] < 100:
         return "yellow", "starting"
-    return "green", "up"
+    if state in ("drained", "disabled") and not server["alive"]:
+        return STATES["down"]
+    return STATES.get(state, ("yellow", state))
+
+
+def state_of(server: Row) -> str:
+    """Return the state that the daemon has decided. One before 0.4 gives only its causes."""
+    causes = {
+        "kept": server["kept_despite_failure"], "down": not server["alive"],
+        "suppressed": server["suppressed"], "waiting": server["pool_weight"] is None, "up": True,
+    }  # fmt: skip
+    return str(server.get("state") or next(state for state, applies in causes.items() if applies))
 
 
 def state_age(server: Row) -> float:
@@ -73,12 +92,19 @@ def state_reason(server: Row) -> str:
         return f"flapping: penalty {server['penalty']:.1f}"
     if server["override"] is not None:
         return override_author(server["override"])
-    if server["pool_weight"] is None:
-        return "the sorry server is in use"
+    if reason := idle_reason(server):
+        return reason
     if server["slow_start_percent"] < 100:
         return f"slow start, {server['slow_start_percent']} %"
     zero = server["effective_weight"] == 0 and server["configured_weight"] > 0
     return "its checks set weight 0" if zero else ""
+
+
+def idle_reason(server: Row) -> str:
+    """Explain why a healthy server without an override gets no connections; "" if it does."""
+    if state_of(server) == "standby":
+        return "a backup server" if server["backup"] else "the backup servers are in use"
+    return REASONS.get(state_of(server), "")
 
 
 def failed_check(server: Row) -> str:

@@ -17,6 +17,7 @@ from keepalive_py.cli.commands.daemon.describe import (
     service_address,
     state_age,
     state_reason,
+    uses_backups,
 )
 from keepalive_py.cli.reply import Missing
 from keepalive_py.cli.terminal import Colorizer, format_duration, pluralize
@@ -187,7 +188,11 @@ def problems(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
     for row in status["problems"]:
         yield from problem_lines(Problem.from_json(row), paint)
     services, servers = status["services"], status["servers"]
-    if services["with_quorum"] < services["total"] or services["emptied_by_override"]:
+    if (
+        services["with_quorum"] < services["total"]
+        or services["emptied_by_override"]
+        or services.get("with_backups")
+    ):
         rows = client.get("/v1/overview")["overview"]
         yield from truncate([line for row in rows if (line := service_problem(row, paint))], "services")
     if servers["suppressed"]:
@@ -208,12 +213,17 @@ def service_problem(row: Row, paint: Colorizer) -> str:
     """Describe a virtual server of /v1/overview that does not serve; "" for others."""
     if row["suspended"]:
         return ""
+    if uses_backups(row):
+        return paint("yellow", "failover   ") + f"{service_address(row)}: the backup servers are in use"
+    sorry = row["sorry_server"]
     if not row["quorum_up"]:
-        sorry = row["sorry_server"]
         effect = "the sorry server is in use" if sorry and sorry["in_use"] else "connections are refused"
+        if row.get("tier") == "primary" and row["served"]:
+            effect = "the remaining servers get the connections"
         return paint("red", "no quorum  ") + f"{service_address(row)}: {effect}"
     if row["servers"] and not any(server[2] for server in row["servers"]):
-        return paint("red", "empty      ") + f"{service_address(row)}: no server gets connections"
+        effect = "the sorry server is in use" if sorry and sorry["in_use"] else "no server gets connections"
+        return paint("red", "empty      ") + f"{service_address(row)}: {effect}"
     return ""
 
 

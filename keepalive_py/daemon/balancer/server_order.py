@@ -1,0 +1,47 @@
+"""Keeps the servers of hashing schedulers in the order of the file, so that equal files hash alike."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from keepalive_py.plan.desired import MAGLEV
+from keepalive_py.plan.order import HASHING, misplaced, move_steps
+from keepalive_py.plan.steps import Step
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.problem import Problem
+
+__all__ = ["ServerOrder"]
+
+MAX_MOVES: Final = 64  # IPVS computes its table of hashes anew at each step, and clients follow it
+
+
+class ServerOrder:
+    """`removal_ends_connections` tells whether IPVS would end the connections of a server that moves."""
+
+    def __init__(self, removal_ends_connections: Callable[[], bool]) -> None:
+        self._removal_ends_connections = removal_ends_connections
+        self.obstacles: dict[ServiceKey, str] = {}
+
+    def steps(self, want: Table, have: Table) -> list[Step]:
+        """Return the moves that do no harm, and remember the other services."""
+        steps: list[Step] = []
+        for key, entry in want.items():
+            self.obstacles.pop(key, None)
+            servers = (
+                misplaced(entry, have[key]) if entry.service.scheduler in HASHING and key in have else []
+            )
+            if len(servers) > MAX_MOVES:
+                self.obstacles[key] = f"{len(servers)} servers would have to leave the table for a moment"
+            elif servers and self._removal_ends_connections():
+                self.obstacles[key] = "with net.ipv4.vs.expire_nodest_conn a new order would end connections"
+            else:
+                steps += (step for server in servers for step in move_steps(entry, server))
+        return steps
+
+    def problems(self, table: Table) -> Iterator[Problem]:
+        """The order changes the server of few clients with `mh`, and of most with the others."""
+        what = "IPVS has the servers in another order than the file, so other nodes choose other servers"
+        for key, obstacle in self.obstacles.items():
+            if key in table and table[key].service.scheduler != MAGLEV:
+                yield Problem("hash_order", what, str(key), obstacle, "use `lvs_sched mh`")

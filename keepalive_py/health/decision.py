@@ -1,0 +1,163 @@
+"""Decide who serves: the weight of each server in the table, and the reason. Pure.
+
+1. Exclusions. A server can serve unless its access list, an override, its checks, damping, an ejection or a
+   weight of 0 excludes it. Each cause is one attribute of `ServerState` or `ServiceState`, with one owner.
+2. The floor. depool_threshold keeps some failed primaries (`ServerState.held`).
+3. The tier. Primaries serve first, then backups, then the kept primaries, then the sorry server.
+4. The weight: that of an override, or that of the file and the agent, reduced during a slow start.
+
+The table and every display read these functions. They take constant time for a server, because the service
+keeps the sums.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final, NamedTuple
+
+from keepalive_py.health.override import Action
+from keepalive_py.health.service_state import FULL, ServerState, ServiceState, Tier
+
+SORRY_WEIGHT: Final = 1
+
+
+class State(enum.Enum):
+    """The reason of a server's weight; the same word in API, page and commands."""
+
+    UP = "up"
+    CLOSED = "closed"  # the access list of its service cannot be installed
+    DRAINED = "drained"
+    DISABLED = "disabled"
+    DOWN = "down"
+    KEPT = "kept"  # down, and serving (depool_threshold)
+    SUPPRESSED = "suppressed"
+    EJECTED = "ejected"
+    STANDBY = "standby"  # up, while the other real servers serve: the primaries or the backups
+    WAITING = "waiting"  # up, while the sorry server serves
+
+
+class Standing(NamedTuple):
+    """`weight` is None for a server that is not in the table."""
+
+    state: State
+    weight: int | None
+
+
+class Decision(NamedTuple):
+    """The pool of a virtual server, for `plan`. `weights` are parallel to its real servers. `diverts`: the
+    scheduler must pass over servers with weight 0. `ends_persistence`: so must persistent clients."""
+
+    weights: list[int | None]
+    sorry_weight: int | None = None
+    diverts: bool = False
+    ends_persistence: bool = False
+
+
+def tier_of(service: ServiceState) -> Tier:
+    """Return which servers get the new connections."""
+    vs = service.vs
+    is_short = not service.quorum_up or not service.primaries + service.kept
+    wants_sorry = is_short and _has_sorry_server(service)
+    if service.backups:
+        if (service.size - service.primaries) * 100 >= vs.failover_threshold * service.size:
+            return Tier.BACKUP
+        if service.kept or wants_sorry:
+            return Tier.BOTH
+    return Tier.SORRY if wants_sorry else Tier.PRIMARY
+
+
+def standing(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
+    """Return the state and the weight of a server while `tier` serves."""
+    if service.closed:
+        return Standing(State.CLOSED, None)
+    state, weight = before_override(service, server, tier)
+    override = server.override
+    if override is None:
+        return Standing(state, weight)
+    if override.action is Action.DISABLE:
+        return Standing(State.DISABLED, None)
+    if override.action is Action.DRAIN:
+        return Standing(State.DRAINED, None if weight is None or loses_clients(service, server) else 0)
+    return Standing(state, override.weight if state in (State.UP, State.KEPT) else weight)
+
+
+def before_override(service: ServiceState, server: ServerState, tier: Tier) -> tuple[State, int | None]:
+    """Return the state and the weight that a server has by its health."""
+    rs = server.rs
+    if server.failed and not (server.held and tier is Tier.PRIMARY):
+        state = State.DOWN
+    elif server.suppressed and not server.failed:
+        state = State.SUPPRESSED
+    elif tier is Tier.SORRY and service.quorum_up:
+        return State.WAITING, 0  # it is drained, and keeps its connections
+    elif tier is Tier.SORRY:
+        state = State.WAITING
+    elif server.ejection is not None:
+        return State.EJECTED, 0
+    elif tier is (Tier.PRIMARY if rs.is_backup else Tier.BACKUP):
+        return State.STANDBY, None if service.is_udp else 0  # it keeps its connections, but flows never end
+    else:
+        return State.KEPT if server.failed else State.UP, scaled_weight(server)
+    return state, _idle_weight(service, inhibits=rs.inhibit_on_failure)
+
+
+def scaled_weight(server: ServerState) -> int:
+    """Return its share of the weight: at least 1, unless the weight itself is 0."""
+    weight = server.weight
+    return weight if server.share == FULL else weight and max(1, weight * server.share // FULL)
+
+
+def decide(service: ServiceState) -> Decision:
+    """Return the whole pool."""
+    tier, vs = tier_of(service), service.vs
+    weights: list[int | None] = []
+    diverts, ends_persistence = vs.moves_flows, False
+    for server in service.servers:
+        state, weight = standing(service, server, tier)
+        weights.append(weight)
+        if not weight:
+            ends_persistence |= state in (State.DRAINED, State.EJECTED, State.STANDBY)
+            ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
+            diverts |= server.override is not None and state is not State.DISABLED
+    return Decision(weights, sorry_weight(service), diverts or ends_persistence, ends_persistence)
+
+
+def shown(service: ServiceState, server: ServerState) -> Standing:
+    """Return the standing as the table has it: a real server can also be the sorry server."""
+    own = standing(service, server, tier_of(service))
+    if server is service.sorry_twin and not own.weight and (weight := sorry_weight(service)) is not None:
+        return Standing(own.state, weight)
+    return own
+
+
+def sorry_weight(service: ServiceState) -> int | None:
+    sorry = service.vs.sorry_server
+    if sorry is None or service.closed or not _has_sorry_server(service):
+        return None
+    return SORRY_WEIGHT if tier_of(service) is Tier.SORRY else _idle_weight(service, inhibits=sorry.inhibit)
+
+
+def loses_clients(service: ServiceState, server: ServerState) -> bool:
+    """Return whether an override ends the server's connections. A drain ends flows of UDP, once they can go
+    elsewhere."""
+    if server.override is None or server.override.action is Action.WEIGHT:
+        return False
+    is_moved = service.is_udp and server.is_grace_over and is_served(service)
+    return server.override.action is Action.DISABLE or is_moved
+
+
+def is_served(service: ServiceState) -> bool:
+    """Return whether any server gets new connections."""
+    return not service.closed and (service.usable > 0 or tier_of(service) is Tier.SORRY)
+
+
+def _has_sorry_server(service: ServiceState) -> bool:
+    twin = service.sorry_twin
+    is_taken_out = twin is not None and twin.override is not None and not twin.permitted_weight
+    return service.vs.sorry_server is not None and not is_taken_out
+
+
+def _idle_weight(service: ServiceState, *, inhibits: bool) -> int | None:
+    """With lvs_move_flows a server of UDP leaves the table in spite of inhibit_on_failure: its flows would
+    never end."""
+    return 0 if inhibits and not (service.vs.moves_flows and service.is_udp) else None
