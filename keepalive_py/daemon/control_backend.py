@@ -7,7 +7,7 @@ import contextlib
 import os
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py import __version__, dataclasses
@@ -26,6 +26,7 @@ from keepalive_py.control.http.response_cache import ResponseCache
 from keepalive_py.control.metrics import Exposition, config_metrics, daemon_metrics, service_metrics
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
+from keepalive_py.daemon.overrides.reach import shared_by
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.status import dump
@@ -48,6 +49,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.node.component import Node
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.vrrp.component import VrrpComponent
@@ -56,6 +58,12 @@ __all__ = ["ControlBackend"]
 
 BLOCK_SIZE: Final = 500  # servers whose metrics are compressed together
 MAX_COUNTER_AGE: Final = 1.0  # seconds
+
+# With these, a feature on which the handover of clients depends is configured, but off.
+FEATURE_OFF: Final = frozenset((
+    "replication_off", "sync_daemon_off", "key_missing", "vrrp_process_silent", "announcer_off", "bfd_off",
+    "bfd_conflict", "component_failed",
+))  # fmt: skip
 
 
 class ControlBackend:
@@ -96,7 +104,7 @@ class ControlBackend:
 
     def status(self) -> Json:
         balancer, status = self._balancer, self._components.status()
-        modules = status[ModuleKeeper.name]
+        modules, problems = status[ModuleKeeper.name], self._components.problems()
         return {
             "version": __version__,
             "host": os.uname().nodename,
@@ -114,20 +122,21 @@ class ControlBackend:
             "announcer": announcer_summary(status[Announcer.name]),
             "vrrp": dict(Counter(each["state"] for each in status[VrrpComponent.name].get("instances", ()))),
             "drains": sorted(self._components.get(Node).drains.active(time.time())),
-            "problems": [problem.as_json() for problem in self._components.problems()],
+            "problems": [problem.as_json() for problem in problems],
             "modules": {name: module["state"] for name, module in modules.items()},
             "client_addresses": status[OptionInserter.name],
             "syn_proxy": status[SessionRules.name] or None,
             "refused_packets": status[AccessLists.name],
             "local_addresses_full": status[LocalAddresses.name].get("full", []),
             "session_replication": status[SessionReplicator.name] or None,
+            "stop_obstacle": self._stop_obstacle(problems),
             "config_files": list(self._context.config.files),
             "config_source": self.config_source,
         }
 
     def cluster(self) -> Json:
         status = dict(self._components.status()[ClusterComponent.name])
-        return {**status, "stop_obstacle": self._stop_obstacle()} if status else {}
+        return {**status, "stop_obstacle": self._stop_obstacle(self._components.problems())} if status else {}
 
     def cluster_versions(self) -> ClusterVersions:
         if self._membership is None:
@@ -217,10 +226,10 @@ class ControlBackend:
 
     async def create_override(self, wanted: Mapping[str, Any], by: str) -> Json:
         if target_of(wanted) == "server":
-            return await self._overrides.create(wanted, by)
+            return {**await self._overrides.create(wanted, by), **self._reach()}
         membership = self._membership if wanted["node"] else None
         if membership is None:
-            return await self._drains.create(wanted, by)
+            return {**await self._drains.create(wanted, by), **self._reach()}
         if not wanted["force"]:
             self._check_departure(membership)
         reason, seconds = wanted["reason"], wanted["seconds"]
@@ -233,28 +242,29 @@ class ControlBackend:
 
     async def delete_override(self, wanted: Mapping[str, Any], by: str) -> Json:
         if target_of(wanted) == "server":
-            return await self._overrides.delete(wanted, by)
+            return {**await self._overrides.delete(wanted, by), **self._reach()}
         deleted = await self._drains.delete(wanted, by)
         if wanted["node"] and self._membership is not None:
             await self._membership.end_outage()
-        return deleted
+        return {**deleted, **self._reach()}
+
+    def _reach(self) -> Json:
+        return {"peers_not_reached": [] if self._membership else shared_by(self._context.config)}
 
     def _check_departure(self, membership: Membership) -> None:
         membership.check_departure(self._components.get(Node).addresses())
 
-    def _stop_obstacle(self) -> str:
+    def _stop_obstacle(self, problems: Iterable[Problem]) -> str:
         """Return why this node should not stop now, or ""."""
-        membership = self._membership
-        if membership is None:
-            return ""
-        try:
-            self._check_departure(membership)
-        except ApiError as error:
-            return error.message
-        lost = membership.etcd_error
-        return self._components.get(SessionReplicator).stop_obstacle or (
-            lost and f"etcd is not reachable: {lost}"
-        )
+        lost = ""
+        if (membership := self._membership) is not None:
+            try:
+                self._check_departure(membership)
+            except ApiError as error:
+                return error.message
+            lost = membership.etcd_error and f"etcd is not reachable: {membership.etcd_error}"
+        off = next((str(problem) for problem in problems if problem.kind in FEATURE_OFF), "")
+        return off or self._components.get(SessionReplicator).stop_obstacle or lost
 
     @property
     def _membership(self) -> Membership | None:

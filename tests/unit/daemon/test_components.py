@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, patch
 
 import pytest
 from daemon_rig import REFUSED, Start, virtual_server
@@ -103,11 +103,29 @@ async def test_the_components_get_events_after_the_table_has_changed(
     assert set(tables) == {1}
 
 
+@pytest.mark.parametrize("step", ["prepare", "configure"])
+async def test_an_exception_of_each_component_is_in_the_status_until_the_step_works(start, step):
+    rig = await start(virtual_server(A))
+
+    async def reload():
+        await rig.reload(rig.runtime.running.config)
+        status = rig.runtime.backend.status()
+        return [(each["where"], each["evidence"].partition(": ")[2]) for each in status["problems"]], bool(
+            status["stop_obstacle"]
+        )
+
+    assert len(list(rig.components)) > 35
+    for component in rig.components:
+        with patch.object(component, step, side_effect=RuntimeError("planted")):
+            assert await reload() == ([(component.name, "RuntimeError: planted")], True)
+        assert await reload() == ([], False)
+
+
 async def test_the_objection_to_a_stop_does_not_depend_on_the_status(start, monkeypatch):
     rig = await start(virtual_server(A))
     replicator = rig.components.get(SessionReplicator)
     monkeypatch.setattr(rig.components.get(ClusterComponent), "membership", MagicMock(etcd_error=""))
     monkeypatch.setattr(replicator, "_settings", object())  # which `status` cannot describe
     assert rig.components.status()[replicator.name] == {}
-    assert rig.runtime.backend._stop_obstacle() == "no other node has copies of all its connections"
+    assert rig.runtime.backend._stop_obstacle([]) == "no other node has copies of all its connections"
     monkeypatch.undo()

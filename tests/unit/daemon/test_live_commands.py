@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -52,6 +53,20 @@ async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
 
     yield run
     await control.close()
+
+
+async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
+    assert "node" not in (await ask("drain", A))[1]
+    rig.runtime.set_config(Path(rig.runtime.options.config_file), virtual_server(A, B, more="ha_suspend"))
+    await rig.runtime.reloader.reload()
+    for words in (
+        ("drain", A, "--for", "60s", "--reason", "new kernel; now"), ("undrain", A),
+        ("weight", A, "5", "--service", "10.0.0.1:80"), ("disable", B, "--force"), ("enable", B),
+    ):  # fmt: skip
+        *_, reach, command = (await ask(*words))[1].splitlines()
+        assert "on this node alone" in reach
+        assert shlex.split(command.partition(": ")[2]) == ["keepalive-ctl", *words]
+    assert "node" not in (await ask("drain", A, "--local"))[1]
 
 
 async def test_all_is_well(ask: Ask) -> None:
