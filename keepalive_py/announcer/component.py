@@ -255,7 +255,13 @@ class AnnouncerTask:
         lost = {name: uplink for name, uplink in self.uplinks.status().items() if uplink["state"] != "up"}
         for name, uplink in lost.items():
             what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
-            yield Problem("uplink_not_up", what, f"uplink {name}", uplink["detail"], remedy)
+            sessions = (
+                f"peer {peer.address}" + (f" from {peer.local}" if peer.local else "")
+                for peer in self.block.peers
+                if peer.uplink == name
+            )
+            evidence = "; ".join((uplink["detail"], *sessions))
+            yield Problem("uplink_not_up", what, f"uplink {name}", evidence, remedy)
         yield from self.routing.problems()
         yield from merged(
             (*self.routing.lost_sessions(lost), *self.addresses.problems(), *self.vips.problems())

@@ -169,7 +169,12 @@ class Acceptance:
     def doctor(self) -> str:
         if self.node.dataplane == DPVS:
             raise LeftOut("its probes do not pass DPVS")
-        self.node.ctl("doctor", "--timeout", "10")
+        with ThreadPoolExecutor(1) as pool:
+            verdict = pool.submit(self.node.ctl, "doctor", "--timeout", "10", "--wait", "30")
+            while not verdict.done():  # it trusts only the clients that it sees
+                self.network.request()
+                time.sleep(TAKEOVER_PAUSE)
+        verdict.result()
         return "finds no problem"
 
     def client_address(self) -> str:

@@ -27,6 +27,7 @@ from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["BoundAddresses"]
@@ -35,7 +36,6 @@ FILE: Final = "bound_addresses.json"
 MARK: Final = Mark(0x4E)
 KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
-RETRY_INTERVAL: Final = 10.0  # s
 
 
 class _Placement(AddressPlacement[str]):
@@ -65,14 +65,16 @@ class BoundAddresses(Component):
         self._placement: _Placement | None = None
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
-        self._problems: list[Problem] = []
+        self._condition = Condition()
 
     async def configure(self, config: Config) -> None:
         self._bound = [service for service in self._services() if service.vs.vip_device]
         if self._dataplane not in KERNEL_DATAPLANES:
             what, evidence = "`vip_bind_dev` has no effect", f"the dataplane is {self._dataplane}"
             remedy = "add the address with quorum_up, and delete it with quorum_down"
-            self._report([Problem("not_implemented", what, "", evidence, remedy)] if self._bound else [])
+            self._condition.set(
+                [Problem("not_implemented", what, "", evidence, remedy)] if self._bound else []
+            )
             return
         if self._placement is None:
             self._ownership.load()
@@ -103,9 +105,6 @@ class BoundAddresses(Component):
 
     def wake(self) -> None:
         self._changed.set()
-
-    def problems(self) -> list[Problem]:
-        return self._problems
 
     async def release(self, *, keep_table: bool) -> None:
         if self._task is not None:
@@ -164,7 +163,6 @@ class BoundAddresses(Component):
             refusals, self._placed = await placement.kernel.run(place)
         except (KeepaliveError, OSError) as error:
             refusals = [str(error)]
-            asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._changed.set)
         for address, text in moves.items():
             log.info(text, address=str(address))
         if moves:
@@ -173,15 +171,10 @@ class BoundAddresses(Component):
             "cannot change the addresses of `vip_bind_dev`",
             "correct the name, or create the interface",
         )
-        self._report(
+        self._condition.set(
             [Problem("vip_not_bound", what, "", text, remedy, Severity.CRITICAL) for text in refusals[:1]]
         )
-
-    def _report(self, problems: list[Problem]) -> None:
-        for problem in problems:
-            if problem not in self._problems:
-                log.warning(f"{problem}: {problem.remedy}")
-        self._problems = problems
+        self._condition.retry(self.wake)
 
 
 def _places(service: ServiceState) -> Iterator[tuple[Address, str]]:

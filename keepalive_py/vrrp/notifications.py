@@ -68,6 +68,9 @@ class ScriptQueue:
         if scripts or is_master != self.is_master:
             self.waiting.clear()
         self.is_master, self.max_wait = is_master, MAX_WAIT if is_master else URGENT_WAIT
+        for script, failure in self.failures.items():
+            if not os.access(script.argv[0], os.X_OK):  # that outlasts the state
+                self.on_other_result(script, failure)
         self.of_state, self.failures = tuple(scripts), {}
         self.add(scripts)
 

@@ -135,7 +135,7 @@ def test_a_correct_site_has_no_problem_and_stays_as_it_is(build, method):
         site.connect(version=version, wait=True).sendall(bytes(4000))
     connections = len(site.node.proc_net("ip_vs_conn").splitlines())
     result = site.doctor()
-    assert (result["state"], result["daemon_problems"]) == ("ok", []), result["summary"]
+    assert (result["state"], result["daemon_problems"]) == ("unknown", []), result["summary"]
     assert outcomes(result, 0)["client"] == outcomes(result, 1)["client"] == "untested"
     assert len(site.node.proc_net("ip_vs_conn").splitlines()) == connections
     assert " 03 " not in site.servers[0].proc_net("tcp6")  # no probe was left in SYN_RECV

@@ -10,6 +10,7 @@ import pytest
 from lab import table
 from lab.needs import lacking, without_nat_by_nftables
 from lab.site import doctor
+from lab.visitors import visiting
 
 from keepalive_py.client_address.ebpf.reader import loaded_program
 from keepalive_py.lab.waiting import equal
@@ -40,7 +41,15 @@ def test_the_example_works(capsys: pytest.CaptureFixture[str]) -> None:
         log = capsys.readouterr().out.split("access logs")[1]
         assert (log.count(" 172.16.0.7 "), log.count(" 2001:db8:c::7 ")) == (3, 3)
 
-        result = doctor(example.node, "--control", str(example.daemon.control))
+        def visit():
+            with example.client.call(socket.socket) as client:
+                client.settimeout(20)
+                client.connect(("192.0.2.10", 80))
+                client.sendall(b"GET / HTTP/1.0\r\n\r\n")
+                return bool(client.recv(100))
+
+        with visiting(visit):
+            result = doctor(example.node, "--control", str(example.daemon.control))
         assert (result["state"], example.daemon.status()["problems"]) == ("ok", []), result["summary"]
 
         with example.client.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:

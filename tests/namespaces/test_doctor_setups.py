@@ -24,6 +24,7 @@ from lab.site import outcomes, service
 from lab.visitors import visiting
 
 from keepalive_py.kernel.nft_tracer import Tracer
+from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
@@ -53,6 +54,34 @@ def test_the_remedy_for_a_watched_drop_works(tmp_path):
         assert (cause["what"], pair.ask()) == ("the firewall drops the answers of the server", False)
         pair.node.output(["sh", "-ec", cause["remedy"]])
         assert pair.ask()
+
+
+def test_old_connections_prove_nothing_and_findings_survive_a_reload(tmp_path):
+    with running(tmp_path, Setup()) as pair:
+        assert pair.ask()
+        assert pair.doctor("--wait", "0.1")["state"] == "unknown"
+        pair.node.output(["sh", "-ec", rule("filter", "prerouting", -200, f"ip daddr {V} drop")])
+        eventually(pair.critical_problems, within=60, what="the problem")
+        pair.daemon.reload()
+        eventually(lambda: "Reload complete" in pair.daemon.tail(), within=60, what="the reload")
+        assert "firewall_drops" in pair.critical_problems()
+
+
+@pytest.mark.parametrize(
+    ("setup", "kind"),
+    [
+        (Setup(clients=rule("filter", "input", 0, "tcp flags psh drop")), "data_unacknowledged"),
+        (Setup(servers=rule("filter", "input", 0, "tcp flags psh drop")), "data_unacknowledged"),
+        (
+            Setup(servers=rule("filter", "input", 0, "tcp flags psh reject with tcp reset")),
+            "closed_unanswered",
+        ),
+    ],
+)
+def test_a_handshake_is_not_taken_for_service(tmp_path, setup, kind):
+    with running(tmp_path, setup) as pair, visiting(pair.ask) as served:
+        result = pair.doctor("--wait", "30")
+    assert (any(served), result["cause"]["kind"]) == (False, kind)
 
 
 def test_a_service_by_mark_is_watched(tmp_path):

@@ -90,7 +90,7 @@ class AllTrackers:
 
             self._files = Watch(
                 lambda name, value: self._set("file", name, value),
-                lambda name, text: log.warning(f"track_file {name}: {text}"),
+                lambda name, text: log.event(f"track_file {name}: {text}"),
             )
             self._files.attach(self._loop)
         self._files.apply(files, overwrites=False)  # that is the job of `FileChecks`

@@ -59,6 +59,22 @@ def announcer(lb: Daemon):  # type: ignore[no-untyped-def]
     return work
 
 
+async def test_a_withheld_or_damped_address_is_a_problem(lb):
+    async def problems(*, carrier, after):
+        for name in ("eth1", "eth2"):
+            lb.network.set_link(name, carrier=carrier)
+        await lb.advance(after)
+        return [each.kind for each in lb.runtime.components.problems() if VIP in each.where]
+
+    for _ in range(4):
+        assert await problems(carrier=False, after=2) == ["address_withheld"]
+        last = await problems(carrier=True, after=6)
+    assert last == ["address_damped"]
+    assert announcer(lb).status["vips"][VIP]["why"].startswith("damped until ")
+    assert await problems(carrier=True, after=120) == []
+    await lb.expect_announced(VIP)
+
+
 async def test_addresses_are_withdrawn_when_the_last_uplink_fails(lb: Daemon) -> None:
     assert kinds(lb) == ["uplink_up", "uplink_up"]
     lb.network.set_link("eth1", carrier=False)
