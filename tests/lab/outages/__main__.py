@@ -45,6 +45,8 @@ def play(site, thing, patience):
         if not is_named():
             case.use()
         yield wait(is_named, NOTICE_TIME, "named")
+        if is_start and thing.keyword in ("source_ip", "key") and thing.block not in ("SSL", "control"):
+            assert site.api.get("/v1/status")["stop_obstacle"], "a feature of the handover is off"
         case.give()
         if case.needs_use:
             if is_start:

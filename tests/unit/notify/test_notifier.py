@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from until import until
 
 from keepalive_py.config.model import Config, GlobalDefs, Mail, NotifyFifo, RealServer, VirtualServer
 from keepalive_py.config.schema.value_types import Script
@@ -21,7 +22,7 @@ from keepalive_py.notify import notifier as notifier_module
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed
 from keepalive_py.notify.security import Account
-from keepalive_py.system import log
+from keepalive_py.system import keeper, log
 
 READER = Script(argv=("/bin/cat",), command="/bin/cat")
 DOWN = Script(argv=("/bin/down",), command="/bin/down")
@@ -67,6 +68,34 @@ async def notifier(started: list[Started], said: list[str]) -> Notifier:
 
 def config(**settings: Any) -> Config:
     return Config(global_defs=GlobalDefs(**settings))
+
+
+async def test_a_failed_reader_starts_again_only_if_it_is_still_safe(
+    notifier, started, tmp_path, short_back_off
+):
+    objections = ["Unsafe permissions"]
+    notifier.objection = lambda script: "".join(objections)
+    await notifier.prepare(config(notify_fifo=NotifyFifo(path=str(tmp_path / "fifo"), script=READER)))
+    started[0].failure = "exit status 1"
+    started[0].ended()
+    await until(lambda: "Unsafe permissions" in keeper.current().problems()[0].evidence)
+    assert len(started) == 1
+    objections.clear()
+    await until(lambda: len(started) == 2)
+    await notifier.prepare(config())
+    assert keeper.current().problems() == []
+
+
+async def test_a_full_fifo_is_one_problem_until_it_is_read(notifier, said, tmp_path, short_back_off):
+    await notifier.prepare(config(notify_fifo=NotifyFifo(path=str(tmp_path / "fifo"))))
+    for _ in range(3000):  # more than a pipe holds
+        notifier.write_vrrp_line("x" * 99)
+    assert ([each.kind for each in keeper.current().problems()], len(said)) == (["fifo_full"], 1)
+    assert notifier.status()["fifo_lines_lost"] > 0
+    with open(tmp_path / "fifo", "rb", buffering=0) as reader:
+        reader.read(1 << 20)
+    await until(lambda: not keeper.current().problems())
+    await notifier.close(keep_table=False)
 
 
 def read(path: Path) -> bytes:
