@@ -92,8 +92,7 @@ async def test_a_full_fifo_is_one_problem_until_it_is_read(notifier, said, tmp_p
         notifier.write_vrrp_line("x" * 99)
     assert ([each.kind for each in keeper.current().problems()], len(said)) == (["fifo_full"], 1)
     assert notifier.status()["fifo_lines_lost"] > 0
-    with open(tmp_path / "fifo", "rb", buffering=0) as reader:
-        reader.read(1 << 20)
+    os.read(next(iter(notifier.fifos.values())).fifo.descriptor, 1 << 20)
     await until(lambda: not keeper.current().problems())
     await notifier.close(keep_table=False)
 
