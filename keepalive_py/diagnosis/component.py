@@ -25,6 +25,7 @@ from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
 from keepalive_py.diagnosis.host import local_programs
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
+from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
 from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.errors import KeepaliveError
@@ -85,6 +86,7 @@ class Diagnosis(Component):
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._tracker = HalfOpenTracker()
+        self._refusals = Refusals(self._dataplane.name)
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._stamp = ""  # of the traffic at the last sample
 
@@ -238,7 +240,7 @@ class Diagnosis(Component):
             for (address, port), sessions in stuck.items()
             if len(sessions) >= MIN_STUCK and self._is_ours(key := _tcp_key(address, port), sessions[0])
         )
-        self._set_problems("connections", merged(problems))
+        self._set_problems("connections", merged((*problems, *self._refusals.problems())))
         return cost
 
     def _sample_connections(self) -> None:
@@ -252,7 +254,9 @@ class Diagnosis(Component):
                         for each in sample
                         if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
                     }
-        self._stamp = stamp
+        self._stamp, mirror = stamp, self._writer.mirror
+        self._refusals.update(mirror.entries, self._tracker, mirror.owned.__contains__)
+        self._tracker.reset.clear()
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:
         mirror, server = self._writer.mirror, ip_address(session.server)

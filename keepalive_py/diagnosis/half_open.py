@@ -59,11 +59,15 @@ class HalfOpenTracker:
     """Compares samples that are at least a second apart.
 
     `stuck` are the connections that were half open in the last two, and since whose start their server has
-    completed none. `completed` counts the others of the last sample."""
+    completed none. `completed` counts those of the last sample that prove a handshake. Since the sample
+    before, the targets in `progressing` have got such a connection or a half open one, and those in `reset`
+    one that is closed."""
 
     def __init__(self) -> None:
         self.stuck: list[Session] = []
         self.completed = Counter[Target]()
+        self.progressing: set[Target] = set()
+        self.reset: set[Target] = set()
         self._was_half_open: dict[Connection, bool] = {}
         self._excused: set[Connection] = set()
 
@@ -75,7 +79,10 @@ class HalfOpenTracker:
         """`is_baseline`: the age of the completed connections in this sample is unknown."""
         sessions, before = {session[:5]: session for session in sample}, self._was_half_open
         half_open = {name: each for name, each in sessions.items() if each.state in HALF_OPEN}
-        others = {name: target_of(each) for name, each in sessions.items() if name not in half_open}
+        others = {name: target_of(each) for name, each in sessions.items() if each.state not in UNPROVEN}
+        new = [each for name, each in sessions.items() if before.get(name, True)]
+        self.reset = {target_of(each) for each in new if each.state == "CLOSE"}
+        self.progressing = {target_of(each) for each in new if each.state != "CLOSE"}
         working = (
             set() if is_baseline else {target for name, target in others.items() if before.get(name, True)}
         )
