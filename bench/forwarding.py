@@ -43,6 +43,7 @@ VIP = "192.0.2.1"
 SERVERS = [f"10.3.0.{number}" for number in range(11, 21)]
 NODE_MAC, OTHER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
 TOA, FLOWTABLE = "toa {\n insert {\n }\n}\n", "flowtable {\n}\n"
+REDISPATCH = "global_defs {\n redispatch\n}\n"
 LIST_SIZE = 100_000
 # Every other entry is a prefix. None has a client, so each packet is looked for among all of them.
 LIST = "deny_address_group bad {{\n{}}}\n".format(
@@ -53,9 +54,12 @@ LIST = "deny_address_group bad {{\n{}}}\n".format(
 PATHS = {  # dataplane, method, further blocks
     "ipvs-nat": ("ipvs", "NAT", ""),
     "ipvs-nat-list": ("ipvs", "NAT", LIST),
+    "ipvs-nat-redispatch": ("ipvs", "NAT", REDISPATCH),
     "ipvs-fullnat": ("ipvs", "FNAT", ""),
+    "ipvs-fullnat-redispatch": ("ipvs", "FNAT", REDISPATCH),
     "ipvs-fullnat-toa": ("ipvs", "FNAT", TOA),
     "nftables-fullnat": ("nftables", "FNAT", ""),
+    "nftables-fullnat-redispatch": ("nftables", "FNAT", REDISPATCH),
     "nftables-fullnat-list": ("nftables", "FNAT", LIST),
     "nftables-fullnat-toa": ("nftables", "FNAT", TOA),
     "nftables-fullnat-toa-flowtable": ("nftables", "FNAT", TOA + FLOWTABLE),
@@ -107,7 +111,9 @@ def balancing(node: Host, path: str, sessions: int) -> Iterator[None]:
                 within=300, what=daemon.tail, every=0.5,
             )  # fmt: skip
             for line in daemon.lines():
-                if any(words in line for words in ("Can't", "error", "not sent", "not used")):
+                if any(
+                    words in line for words in ("Can't", "error", "not sent", "not used", "does not work")
+                ):
                     raise LabError(line)
             with contextlib.suppress(FileNotFoundError):
                 node.sysctl("net.netfilter.nf_conntrack_checksum", 0)  # a network card verifies it

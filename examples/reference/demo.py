@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from keepalive_py.errors import KeepaliveError
@@ -92,8 +93,8 @@ class Demo:
         print("\n2. One connection, in `keepalive-ctl sessions` and on its server.")
         self.show_connection()
 
-        print(f"\n3. Server {SECOND} dies, and its share moves.")
-        self.servers.call(self.listeners.pop(SECOND).close)
+        print(f"\n3. Server {SECOND} dies under traffic, and its share moves.")
+        self.kill_under_traffic(SECOND)
         self.count(1, 0, 1)
 
         print(f"\n4. The weight of {FIRST} is edited to 3 in keepalived.conf, and the daemon applies it.")
@@ -144,6 +145,28 @@ class Demo:
         print(f"   {REQUESTS} requests:", *(f"{answers[address]:4} to {address}" for address in SERVERS))
         if [answers[address] * sum(weights) for address in SERVERS] != [REQUESTS * each for each in weights]:
             raise LabError(f"the requests do not follow the weights {weights}")
+
+    def kill_under_traffic(self, address: str) -> None:
+        """Send 20 requests a second, and count those that begin after the death and fail."""
+
+        def send() -> None:
+            with self.client.call(socket.socket) as connection:
+                connection.settimeout(TIMEOUT)
+                connection.connect((VIP, 80))
+                if not request(connection):
+                    raise ConnectionError("no answer")
+
+        with ThreadPoolExecutor(REQUESTS) as clients:
+            requests = []
+            for number in range(-10, REQUESTS):
+                if number == 0:
+                    self.servers.call(self.listeners.pop(address).close)
+                requests.append(clients.submit(send))
+                time.sleep(0.05)
+        failed = sum(each.exception() is not None for each in requests[-REQUESTS:])
+        print(f"   With `redispatch`, {failed} of the next {REQUESTS} requests failed.")
+        if failed:
+            raise LabError("requests failed")
 
     def show_connection(self) -> None:
         connection = self.connect()

@@ -35,6 +35,13 @@ async def test_a_failed_server_is_removed_after_its_retries(lb):
     assert lb.scripts == ["/usr/local/bin/page web1"]
 
 
+async def test_a_server_that_refuses_clients_is_ejected_although_its_check_passes(lb):
+    lb.fail_clients(ONE)
+    await lb.advance(1)
+    await lb.expect_service(WEB, {ONE: 0, TWO: 1})
+    await lb.expect_event("server_ejected", server=ONE, reason="refused")
+
+
 async def test_one_failure_is_tolerated(lb):
     await lb.advance(10)
     lb.set_results(ONE, "timeout", "passed")

@@ -19,6 +19,7 @@ from keepalive_py.config.blocks.virtual_server import Service, VirtualServer
 from keepalive_py.config.blocks.virtual_server_rules import BuildContext, build_virtual_server
 from keepalive_py.config.blocks.vrrp.common import join_blocks
 from keepalive_py.config.extensions import EXTRA_BLOCKS
+from keepalive_py.config.keywords import clients
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.known_blocks import BlockFinder, BlockText, KnownBlock, KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Severity, exit_status
@@ -353,6 +354,7 @@ def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildC
             **defaults,
             "allow_empty": global_defs.allow_empty,
             "moves_flows": global_defs.lvs_move_flows,
+            **{name: getattr(global_defs, name) for name in clients.NAMES},
         },
         server_defaults={**defaults, "log_all_failures": global_defs.checker_log_all_failures},
     )

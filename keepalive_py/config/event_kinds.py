@@ -16,5 +16,5 @@ EVENT_KINDS: Final = (
     "uplinks_back", "uplinks_degraded", "uplinks_lost", "vip_adopted", "vip_announced", "vip_draining",
     "vip_drifted", "vip_not_announced", "vip_repaired", "vip_withdrawn", "vrrp_advert_refused",
     "vrrp_state", "weight_changed", "withdrawal_confirmed", "session_down", "session_up", "failover",
-    "failback",
+    "failback", "server_ejected", "server_readmitted",
 )  # fmt: skip

@@ -82,6 +82,9 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "server_configured_weight": (GAUGE, "Weight in the configuration."),
     "server_kept_despite_failure": (GAUGE, "1 for a failed real server that depool_threshold keeps."),
     "server_suppressed": (GAUGE, "1 for a real server removed for flapping (damping_half_life)."),
+    "server_ejected": (GAUGE, "Whether observe_clients has taken the real server out."),
+    "server_handshakes_begun_total": (COUNTER, "SYNs of clients that were sent to the real server."),
+    "server_handshakes_completed_total": (COUNTER, "Handshakes of clients that the real server completed."),
     "server_override": (GAUGE, "1 for a real server with an override; the label has its action."),
     "server_active_connections": (GAUGE, "Established connections."),
     "server_inactive_connections": (GAUGE, "Connections in any other state."),
@@ -372,6 +375,10 @@ def server_metrics(out: Exposition, server: Json, labels: str) -> None:
     for guard in ("kept_despite_failure", "suppressed"):
         if server[guard]:
             out.add(f"server_{guard}", 1, labels)
+    if clients := server["clients"]:
+        out.add("server_ejected", clients["ejection"] is not None, labels)
+        for name in ("begun", "completed"):
+            out.add(f"server_handshakes_{name}_total", clients[name], labels)
     if server["override"] is not None:
         out.add("server_override", 1, f"{labels},{labelled(action=server['override']['action'])}")
     if server["counters"] is not None:

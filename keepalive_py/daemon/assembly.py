@@ -59,6 +59,9 @@ from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
 from keepalive_py.node.bound_addresses import BoundAddresses
+from keepalive_py.observer.component import Observer
+from keepalive_py.observer.judge import Pools
+from keepalive_py.observer.relay import Relay
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
 from keepalive_py.system.entropy import Deferred
@@ -138,6 +141,16 @@ class Assembly:
         bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
         self._holders = announcer, vrrp, bound
 
+        # The clients.
+        access = AccessLists(writer, source.fwmarks)
+        balancer.desired.withheld = access.withheld
+        relay = Relay(dataplane.name)
+        observer = Observer(
+            host.create_client_source(dataplane.name, relay, balancer.flow_expiry.reschedule_syns),
+            Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
+            access.refused_at_input,
+        )
+
         # The cluster.
         replicator = SessionReplicator(forwarder_of(dataplane), state)
         description = NodeDescription(
@@ -173,7 +186,9 @@ class Assembly:
             self._claim,
             self._settings,
             FormerDataplane(dataplane, state),
-            AccessLists(writer, source.fwmarks),
+            access,
+            relay,
+            observer,  # before the announcer and VRRP, which bring clients
             NftablesOptions(dataplane.name),
             SessionRules(dataplane, source.fwmarks),
             Leftovers(writer, balances=options.serve_checkers),

@@ -32,6 +32,9 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
+from keepalive_py.observer.kernel_source import KernelSource
+from keepalive_py.observer.relay import Relay
+from keepalive_py.observer.source import Source
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
@@ -72,6 +75,9 @@ class Host(BasicHost):
 
     def create_python_checks(self, engine: Engine) -> Component:
         return PythonChecks(engine)
+
+    def create_client_source(self, dataplane: str, relay: Relay, reschedule: Callable[[], None]) -> Source:
+        return KernelSource(dataplane, relay, reschedule)
 
     def is_takeover(self) -> bool:
         return is_takeover()

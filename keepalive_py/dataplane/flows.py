@@ -90,7 +90,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         return owner is not None and not _has(table, owner)
 
     verdicts: dict[Path, bool] = {}
-    stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)
+    stale: list[conntrack.Flow] = []
     for view in sessions.entries(only_translated=not added):
         flow = conntrack.decode(view, 0, untranslated=True)
         if flow is None or flow.server not in addresses:
@@ -99,8 +99,25 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         if path not in verdicts:
             verdicts[path] = is_stale(path)
         if verdicts[path]:
-            size = len(flow.client)
-            stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))
+            stale.append(flow)
+    _delete(stale)
+
+
+def delete_unanswered(servers: Collection[tuple[bytes, int]]) -> None:
+    """Delete the connections whose SYN these servers, given by address and port, have not answered."""
+    _delete(
+        flow
+        for view in sessions.entries(only_unanswered=True)
+        if (flow := conntrack.decode(view, 0)) and (flow.server, flow.server_port) in servers
+        if conntrack.decode_state(view, 0, len(view), flow.protocol)[0] == "SYN_SENT"
+    )
+
+
+def _delete(flows: Iterable[conntrack.Flow]) -> None:
+    stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)
+    for flow in flows:
+        size = len(flow.client)
+        stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         for (size, _), ends in stale.items():
             for start in range(0, len(ends), MAX_REQUESTS):

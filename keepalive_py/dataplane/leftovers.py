@@ -24,7 +24,7 @@ from keepalive_py.dataplane.session_rules.component import needs_rules
 from keepalive_py.dataplane.table_managers import OURS, find_conflicts
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.kernel import nft_inventory
-from keepalive_py.kernel.codecs.nftables import PRIVATE, SERVICES_TABLE
+from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE, PRIVATE, RELAY_TABLE, SERVICES_TABLE
 from keepalive_py.kernel.nft_inventory import MARK_CHAINS, OwnTable
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.problem import Problem
@@ -43,6 +43,8 @@ def _needs(config: Config, *, in_ipvs: bool) -> dict[str, object]:
     return {
         SERVICES_TABLE: config.virtual_servers and not in_ipvs,
         FLOW_TABLE: config.virtual_servers and not in_ipvs and flowtable_of(config.extensions),
+        CLIENTS_TABLE: any(vs.observe_clients for vs in config.virtual_servers),
+        RELAY_TABLE: any(vs.observe_clients or vs.check_via_service for vs in config.virtual_servers),
         session_replication.TABLE: replication,
         **dict.fromkeys(session_rules.TABLES, needs_rules(config, in_ipvs=in_ipvs)),
         session_rules.FLUSH_GUARD.removesuffix(PRIVATE): False,  # that of 0.3.0 outlives its daemon

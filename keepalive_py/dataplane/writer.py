@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
@@ -171,7 +171,6 @@ class TableWriter:
     ) -> None:
         self.dataplane = dataplane
         self.desired = desired
-        self.withheld: Callable[[], Collection[ServiceKey]] = frozenset  # services that get no servers
         self.notify = notify
         self.warn = warn
         self.default_interval = interval

@@ -118,6 +118,7 @@ def decide(service: ServiceState) -> Decision:
         if not weight:
             ends_persistence |= state in (State.DRAINED, State.EJECTED, State.STANDBY)
             ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
+            ends_persistence |= weight == 0 and vs.observe_clients and state is State.DOWN
             diverts |= server.override is not None and state is not State.DISABLED
     return Decision(weights, sorry_weight(service), diverts or ends_persistence, ends_persistence)
 

@@ -18,6 +18,7 @@ Event
 │   ├── ServerKeptDespiteFailure       depool_threshold: in although down
 │   ├── ServerReleased                 up again
 │   ├── ServerSuppressed               damping_half_life: out although up
+│   ├── ServerEjected, ServerReadmitted    observe_clients: out because clients fail, and back
 │   ├── SlowStart                      slow_start begins, is over
 │   ├── ServerRemoved          no longer configured
 │   └── ServerWithdrawn        taken out by a reload or by stopping
@@ -145,6 +146,19 @@ class ServerSuppressed(ServerEvent):
     """Alive, but not in the pool because it changed too often."""
 
     penalty: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerEjected(ServerEvent):
+    """It gets no new connections for `pause` seconds or more."""
+
+    evidence: str
+    pause: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerReadmitted(ServerEvent):
+    """It was ejected, and gets connections again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,6 +19,7 @@ from keepalive_py.health.events import (
     Event,
     ServerDown,
     ServerKeptDespiteFailure,
+    ServerReadmitted,
     ServerReleased,
     ServerSuppressed,
     ServerUp,
@@ -40,6 +41,7 @@ def on_down(service: ServiceState, server: ServerState, now: float, reason: Reas
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
     """Replace `server`, which does not serve any more, by suppressed ones, or hold it."""
+    server.set_ejection(None)  # its checks decide from here on
     events = unsuppress_spares(service, now)
     if depool.must_hold(service, server):
         server.change(held=True)
@@ -48,7 +50,11 @@ def leave_pool(service: ServiceState, server: ServerState, now: float, reason: R
             serving=depool.serving_count(service), needed=depool.needed(service.vs),
         )  # fmt: skip
         return [*events, held]
-    return [*events, ServerDown(at=now, reason=reason, vs=service.vs, rs=server.rs)]
+    return [
+        *events,
+        ServerDown(at=now, reason=reason, vs=service.vs, rs=server.rs),
+        *_readmit_needed(service, now),
+    ]
 
 
 def on_up(service: ServiceState, server: ServerState, now: float) -> list[Event]:
@@ -89,7 +95,7 @@ def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -
 
 def settle(service: ServiceState, now: float, reason: Reason) -> list[Event]:
     """Let guards, quorum and tier follow a change in the number of usable servers."""
-    events = [*unsuppress_spares(service, now), *release_held(service, now)]
+    events = [*unsuppress_spares(service, now), *release_held(service, now), *_readmit_needed(service, now)]
     return events + update_quorum(service, now, reason)
 
 
@@ -126,7 +132,7 @@ def reapply_guards(service: ServiceState, now: float) -> list[Event]:
             events += [_slow(service, server, now)] if server.share == FULL else []
         if server.suppressed and not service.vs.damping_half_life:
             events += _unsuppress(service, server, now, Reason.RELOAD)
-    return [*events, *release_held(service, now)]
+    return [*events, *release_held(service, now), *_readmit_needed(service, now)]
 
 
 def release_held(service: ServiceState, now: float) -> list[Event]:
@@ -135,6 +141,17 @@ def release_held(service: ServiceState, now: float) -> list[Event]:
     for server in depool.releasable(service):
         server.change(held=False)
         events.append(ServerDown(at=now, reason=Reason.RELEASED, vs=service.vs, rs=server.rs))
+    return events
+
+
+def _readmit_needed(service: ServiceState, now: float) -> list[Event]:
+    """End ejections while no server is left, more than half are ejected, or observing has ended."""
+    events: list[Event] = []
+    for server in service.servers if service.ejected else ():
+        is_needed = not service.usable or 2 * service.ejected > len(service.servers)
+        if server.ejection is not None and (is_needed or not service.vs.observe_clients):
+            server.set_ejection(None)
+            events.append(ServerReadmitted(at=now, reason=Reason.NEEDED, vs=service.vs, rs=server.rs))
     return events
 
 

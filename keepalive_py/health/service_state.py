@@ -42,6 +42,9 @@ class Ejection(NamedTuple):
     since: float
     trial_at: float
 
+    def __str__(self) -> str:
+        return f"{self.reason.value}; failed handshakes in a row: {self.failed}"
+
 
 class ServerState:
     """One real server of one virtual server.
@@ -120,6 +123,7 @@ class ServerState:
         service = self.service
         if service is None or not self.serving:
             return
+        service.ejected += sign * (self.ejection is not None)
         usable = sign * self.is_usable
         if self.rs.is_backup:
             service.backups += usable
@@ -189,19 +193,19 @@ class ServiceState:
 
     The servers keep the sums, since adding up 10,000 takes 1 ms at each event. `alive_weight` is that of the
     serving primaries. `primaries`, `kept` and `backups` count the usable servers: healthy primaries, held
-    ones, and backups. `size` counts the primaries that have a weight in the file.
+    ones, and backups. `size` counts the primaries that have a weight in the file, `ejected` such servers.
     """
 
     __slots__ = (
         "alive_weight", "backups", "closed", "kept", "members", "primaries", "quorum_up", "reported_tier",
-        "servers", "since", "size", "sorry_twin", "suspended", "vs",
+        "servers", "since", "size", "sorry_twin", "suspended", "vs", "ejected",
     )  # fmt: skip
 
     def __init__(self, vs: VirtualServer, members: tuple[GroupMember, ...], now: float) -> None:
         self.vs = vs
         self.members = members
         self.servers: tuple[ServerState, ...] = ()
-        self.alive_weight = self.primaries = self.kept = self.backups = self.size = 0
+        self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
         self.sorry_twin: ServerState | None = None
         self.reported_tier = Tier.PRIMARY
         self.closed = False
@@ -225,7 +229,7 @@ class ServiceState:
     def put(self, servers: Iterable[ServerState]) -> None:
         """Replace the servers; they are parallel to `vs.real_servers`."""
         self.servers = tuple(servers)
-        self.alive_weight = self.primaries = self.kept = self.backups = self.size = 0
+        self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
         self.sorry_twin, sorry = None, self.vs.sorry_server
         for server in self.servers:
             server.count(1)

@@ -44,6 +44,7 @@ class Reason(enum.Enum):
     SUSPENDED = "suspended"
     OPERATOR = "operator"
     # guards
+    TRIAL = "trial"
     RELEASED = "released"
     FLAPPING = "flapping"
     DAMPING_OVER = "damping-over"

@@ -204,6 +204,13 @@ class NamedTable(NfTables):
         """Yield the elements of a set, each with the milliseconds that it has left."""
         return ((key, number_in(nft.ELEMENT.read(rest), "expiration")) for key, rest in self._split(name))
 
+    def counter(self, name: str, key: bytes) -> tuple[int, int]:
+        """Return the packets of one element, and the milliseconds that it has left; 0 if there is none."""
+        for body in self._dump(self.codec.query(name, key)):
+            for _, rest in objects.split_elements(body):
+                return objects.decode_counter(rest)[0], number_in(nft.ELEMENT.read(rest), "expiration")
+        return 0, 0
+
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""
         return {key: objects.decode_counter(rest) for key, rest in self._split(name)}

@@ -132,14 +132,20 @@ def tracked(family: Family) -> Iterator[Session]:
         )  # fmt: skip
 
 
-def entries(family: Family | None = None, *, only_translated: bool = False) -> Iterator[memoryview]:
+def entries(
+    family: Family | None = None, *, only_translated: bool = False, only_unanswered: bool = False
+) -> Iterator[memoryview]:
     """Yield the attributes of each tracked connection, of one family or all. A view is valid until the next.
 
     The codec is our own because pyroute2 takes 50 s for 20,000 sessions, and this 0.25 s.
     """
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         sequence = channel.reserve(1)
-        channel.send(conntrack.dump_request(family, sequence, only_translated=only_translated))
+        channel.send(
+            conntrack.dump_request(
+                family, sequence, only_translated=only_translated, only_unanswered=only_unanswered
+            )
+        )
         try:
             for answer in channel.answers(sequence, sequence):
                 if answer.type in (NLMSG_DONE, NLMSG_ERROR):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from keepalive_py.health.verdict import Reason
+from keepalive_py.net import Endpoint
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
 from keepalive_py.testing.programs import require_name
@@ -39,6 +41,28 @@ class Faults:
         require_name("vrrp_script", name, programs.config.vrrp_scripts)
         programs.statuses[name] = status
         self._note(text)
+
+    def fail_clients(self, server: str, reason: Reason | str = Reason.REFUSED) -> None:
+        """Let the clients of the real server ADDRESS:PORT fail, whatever its checks say: "refused", "timeout"
+        or "unreachable". Only a virtual server with observe_clients notices. Raises ValueError."""
+        if Reason(reason) not in (Reason.REFUSED, Reason.TIMEOUT, Reason.UNREACHABLE):
+            raise ValueError(
+                f"clients are refused, or get timeout or unreachable, not {Reason(reason).value}"
+            )
+        self.environment.client_faults[self._real_server(server)] = Reason(reason)
+        self.host.clients.changed.set()
+        self._note(f"clients of {server} fail")
+
+    def recover_clients(self, server: str) -> None:
+        self.environment.client_faults.pop(self._real_server(server), None)
+        self.host.clients.changed.set()
+        self._note(f"clients of {server} succeed")
+
+    def _real_server(self, name: str) -> Endpoint:
+        services = self.environment.programs.config.virtual_servers
+        servers = {str(rs.endpoint): rs.endpoint for vs in services for rs in vs.real_servers}
+        require_name("real_server", name, servers)
+        return servers[name]
 
     def fail_process(self, name: str) -> None:
         """End the processes of a vrrp_track_process, by the name of the block or of the program."""

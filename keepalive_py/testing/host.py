@@ -27,12 +27,15 @@ from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, sele
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
+from keepalive_py.net import Endpoint
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.mail import MailMessage, SmtpFailed, server_address
 from keepalive_py.notify.scripts import Launch, Running
 from keepalive_py.notify.security import Account
+from keepalive_py.observer.relay import Relay
 from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -40,6 +43,7 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import OnMessage
 from keepalive_py.testing.backends import Backends
+from keepalive_py.testing.clients import SimulatedClients
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.confinement import Confinement, may_reach_url
 from keepalive_py.testing.functions import SimulatedPythonChecks
@@ -77,6 +81,7 @@ class InProcessEnvironment:
     switch: Switch = field(default_factory=Switch)
     number: int = 1
     booted_at: float = -math.inf  # on the clock of the loop; long ago, unless the test has cut the power
+    client_faults: dict[Endpoint, Reason] = field(default_factory=dict)  # by real server
 
     def __post_init__(self) -> None:
         self.sandbox.add_path(self.directory)
@@ -112,6 +117,7 @@ class SimulatedHost(Host):
     def __init__(self, environment: InProcessEnvironment) -> None:
         self.environment = environment
         self.deliveries: set[object] = set()  # of mails and webhooks, for which virtual time waits
+        self.clients = SimulatedClients(environment.client_faults)
         self.bfd: SimulatedBfd | None = None
         self.modules: SimulatedModules | None = None
         self.vrrp_process: SimulatedVrrpProcess | None = None
@@ -211,6 +217,11 @@ class SimulatedHost(Host):
 
     def is_takeover(self) -> bool:
         return False
+
+    def create_client_source(
+        self, dataplane: str, relay: Relay, reschedule: Callable[[], None]
+    ) -> SimulatedClients:
+        return self.clients
 
     def open_rtnetlink(self) -> MemoryNetwork:
         return self.environment.network

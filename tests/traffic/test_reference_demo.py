@@ -13,5 +13,6 @@ def test_it_balances_without_any_program_and_fits_a_screen():
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "45 to 10.2.0.11    0 to 10.2.0.12   15 to 10.2.0.13" in done.stdout
+    assert " 0 of the next 60 requests failed" in done.stdout
     assert ("in a TCP option" in done.stdout) != ("Left out: the client's address" in done.stdout)
     assert len(done.stdout.splitlines()) <= 30

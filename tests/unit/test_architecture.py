@@ -24,7 +24,7 @@ LAYERS = {
         "checkers", "probing", "bfd", "track_file", "notify", "sessions", "dataplane", "control", "node",
         "python_checks",
     },
-    "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "snmp", "dbus"},
+    "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "observer", "snmp", "dbus"},
     "daemon": {"daemon"},
     "programs": {"cli", "testing", "lab", "pytest_plugin", "__main__"},
 }  # fmt: skip

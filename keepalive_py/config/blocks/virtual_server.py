@@ -16,6 +16,7 @@ from keepalive_py.config.blocks.check import INTERVAL
 from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS, MAX_WEIGHT, RealServer, ServerHead
 from keepalive_py.config.blocks.virtual_server_group import FAMILIES, GroupMember
 from keepalive_py.config.keywords import failover, fullnat, guards
+from keepalive_py.config.keywords.clients import ClientKeywords
 from keepalive_py.config.keywords.forwarding import Forwarding, Method, MethodKind, Tunnel, split_method
 from keepalive_py.config.keywords.service_flags import (
     FLAG_KEYWORDS,
@@ -202,7 +203,9 @@ def start_sorry_server(endpoint: Endpoint, draft: Draft) -> Endpoint:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VirtualServer(guards.GuardKeywords, failover.FailoverKeywords, fullnat.FullnatKeywords, AccessKeywords):
+class VirtualServer(
+    ClientKeywords, guards.GuardKeywords, failover.FailoverKeywords, fullnat.FullnatKeywords, AccessKeywords
+):
     """A `virtual_server` block. Exactly one of `endpoint`, `fwmark` and `group` is set.
 
     `group_index` numbers the virtual servers of the same group from 0. With `only_marks` (a fwmark, or a

@@ -10,6 +10,7 @@ from keepalive_py.config.blocks.access_lists import check_lists
 from keepalive_py.config.blocks.real_server import RealServer, build_real_server
 from keepalive_py.config.blocks.virtual_server import DEFAULT_PERSISTENCE, SorryServer, VirtualServer
 from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup, VirtualServerGroup
+from keepalive_py.config.keywords.clients import resolve_clients
 from keepalive_py.config.keywords.failover import check_failover
 from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
 from keepalive_py.config.keywords.fullnat import check_sources, resolve_local_addresses
@@ -69,8 +70,9 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     values["sorry_server"] = _build_sorry_server(draft)
     check_failover(draft)
     check_lists(draft, context.allow_lists, context.deny_lists)
+    resolve_clients(draft, context.service_defaults, group)
     local = resolve_local_addresses(draft, context.local_groups)
-    if local is not None and values.get("check_from_local_address"):
+    if local is not None and (values.get("check_from_local_address") or values["check_via_service"]):
         values["real_servers"] = list(check_sources(values["real_servers"], local))
     result: VirtualServer = build_block(draft)
     return result

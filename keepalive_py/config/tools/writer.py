@@ -15,6 +15,7 @@ from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, in
 from keepalive_py.config.blocks.real_server import INHERITED
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
+from keepalive_py.config.keywords.clients import NAMES as CLIENT_KEYWORDS
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
 from keepalive_py.config.model import Config, GlobalDefs, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import UNSET, Keyword, keywords_of
@@ -155,6 +156,7 @@ def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
         "smtp_alert": _alert(config.global_defs, False),
         "quorum": 1 if service.quorum else 0,  # 0 comes of weights that are all 0
         "real_servers": service.real_servers,
+        **{name: getattr(config.global_defs, name) for name in CLIENT_KEYWORDS},
     }
     lines = list(_lines(service, skip))
     for server in service.real_servers:

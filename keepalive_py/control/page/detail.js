@@ -54,7 +54,7 @@ function serverOf(full, server, act) {
     h("span", { class: `mark ${MARKS[state]}` }),
     h("span", { class: "who" }, h("b", {}, server.backup ? `${place} (backup)` : place), h("span", { class: `pill ${MARKS[state]}` }, LABELS[state] || state)),
     h("span", { class: "acts" }, ...buttons(full, server, place, state, act)),
-    ...held(server),
+    ...held(server), ...handshakes(server.clients),
     h("div", { class: "more" },
       h("span", {}, "weight ", h("b", {}, weightOf(server))), h("span", {}, `${server.alive ? "up" : "down"} for `, h("b", {}, age(store.at - server.changed_at)))),
     h("div", { class: "check" }, h("span", {}, "connections"), connections, h("span", { class: "took" }, count(active)),
@@ -69,6 +69,12 @@ function weightOf(server) {
 
 const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, sorry server in use",
   standby: "up, on standby", closed: "closed, no access list", ejected: "ejected, clients fail" };
+
+function handshakes(clients) {
+  if (!clients) return [];
+  const ejection = clients.ejection ? `; ${clients.ejection.text}; next trial from ${when(clients.ejection.trial_at)}` : "";
+  return [h("div", { class: "more" }, `handshakes: ${count(clients.begun)} begun, ${count(clients.completed)} completed${ejection}`)];
+}
 
 function held(server) {
   const override = server.override;

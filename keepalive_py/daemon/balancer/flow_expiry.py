@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 __all__ = ["FlowExpiry"]
 
 EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
+RESCHEDULE_TIME: Final = 8.0  # seconds in which a client repeats its SYN three times or more
 EFFECTS: Final = {
     EXPIRE_CONNECTIONS: "the clients of servers that left the table hang",
     EXPIRE_TEMPLATES: "persistent clients return to servers with weight 0",
@@ -66,6 +67,7 @@ class FlowExpiry(Component):
         self._absent: list[
             tuple[ServiceKey, Destination]
         ] = []  # of their servers, those that were out before
+        self._rescheduling: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def prepare(self, config: Config) -> None:
@@ -84,7 +86,9 @@ class FlowExpiry(Component):
     async def close(self, *, keep_table: bool) -> None:
         if self._task is not None:
             await cancel_and_wait([self._task])
-        self._task = None
+        if self._rescheduling is not None:
+            self._rescheduling.cancel()
+        self._task = self._rescheduling = None
         if not keep_table:
             self._moves_flows, self._removed, self._persistent = False, {}, set()
         self._update()
@@ -101,6 +105,18 @@ class FlowExpiry(Component):
             if name in self._errors and service in services:
                 return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
         return "its flows are being moved" if self._task is not None and service in self._removed else ""
+
+    def reschedule_syns(self) -> None:
+        """Let IPVS choose again for a repeated SYN whose server has weight 0. The same switch does that."""
+
+        def end() -> None:
+            self._rescheduling = None
+            self._update()
+
+        if self._rescheduling is not None:
+            self._rescheduling.cancel()
+        self._rescheduling = asyncio.get_running_loop().call_later(RESCHEDULE_TIME, end)
+        self._update()
 
     def removal_ends_connections(self) -> bool:
         """Return whether the switch is on, also if the operator has set it."""
@@ -174,7 +190,7 @@ class FlowExpiry(Component):
                 return
 
     def _wanted(self) -> set[str]:
-        ends_connections = self._task is not None or (self._removed and not expires_at_removal())
+        ends_connections = self._task or self._rescheduling or (self._removed and not expires_at_removal())
         needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: self._persistent}
         return {name for name, is_needed in needs.items() if is_needed or self._moves_flows}
 

@@ -101,7 +101,6 @@ class LoadBalancer:
             dataplane, self.desired.batches, on_synced, log.warning, reconcile_interval, self.on_drift
         )
         self.writer.step_error_log.on_error = self.on_step_error
-        self.desired.withheld = lambda: self.writer.withheld()
         self.order = ServerOrder(self.flow_expiry.removal_ends_connections)
         if dataplane.name == "ipvs":
             self.writer.mirror.reorder = self.order.steps
@@ -288,6 +287,7 @@ class LoadBalancer:
             if service in self.index:  # a reload may have removed it
                 self.writer.mark_dirty(self.index[service])
         self.health_store.mark_dirty(services)
+        self.guards.watch(services)
 
     def on_override(self, overrides: Iterable[Override]) -> None:
         self._follow_overrides([self.services[index] for index in self.desired.find(overrides)])
@@ -299,7 +299,6 @@ class LoadBalancer:
             events += settle(service, self.engine.clock(), Reason.OPERATOR)
         if services:
             self.on_pools_changed(services, events)
-            self.guards.watch(services)
 
     def on_step_error(self, reason: str, text: str) -> None:
         """Record a step that the kernel refused; `reason` is the name of its errno."""

@@ -37,6 +37,7 @@ from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.notify.notifier import Notifier
+from keepalive_py.observer.component import Observer
 from keepalive_py.plan.desired import Slot, place_in, slots
 from keepalive_py.probing import Histogram, Statistics
 from keepalive_py.sessions.replication.component import SessionReplicator
@@ -256,8 +257,26 @@ def real_server(
         "age_seconds": round(context.now - server.since, 3),
         "changed_at": context.unix_time(server.since),
         "counters": server_counters(rs, vs_slots, context),
+        "clients": clients_of(server, context) if service.vs.observe_clients else None,
         "changes": latest_changes,
         "checks": [check(checker, context) for checker in server.checkers],
+    }
+
+
+def clients_of(server: ServerState, context: SnapshotContext) -> Json:
+    """Return the handshakes as of the last reading, and the ejection."""
+    totals, ejection = context.components.get(Observer).totals, server.ejection
+    return {
+        "begun": totals.begun[server],
+        "completed": totals.completed[server],
+        "ejection": ejection
+        and {
+            "reason": ejection.reason.value,
+            "failed": ejection.failed,
+            "text": str(ejection),
+            "ejected_at": context.unix_time(ejection.since),
+            "trial_at": context.unix_time(ejection.trial_at),
+        },
     }
 
 

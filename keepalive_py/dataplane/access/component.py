@@ -46,7 +46,6 @@ class AccessLists(Component):
 
     def __init__(self, writer: TableWriter, marks: Callable[[], FwmarkAllocation]) -> None:
         self._writer, self._marks, self._dataplane = writer, marks, writer.dataplane.name
-        writer.withheld = self._withheld
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
         self._lists = Objects()
@@ -100,7 +99,15 @@ class AccessLists(Component):
         """Return the refused packets of each service that has a list."""
         return self._refused
 
-    def _withheld(self) -> Collection[ServiceKey]:
+    async def refused_at_input(self) -> Mapping[str, int]:
+        """Return the packets of each service that passed the hook `prerouting` and were refused."""
+        if self._dataplane != IPVS:
+            return {}
+        await self.refresh()
+        return self._refused
+
+    def withheld(self) -> Collection[ServiceKey]:
+        """Return the services that must get no servers."""
         marks = self._marks()
         return {slot.service.key for config, vs in self._unserved for slot in slots(vs, config, marks)}
 

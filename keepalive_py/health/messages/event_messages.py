@@ -29,8 +29,10 @@ from keepalive_py.health.events import (
     QuorumGained,
     QuorumLost,
     ServerDown,
+    ServerEjected,
     ServerEvent,
     ServerKeptDespiteFailure,
+    ServerReadmitted,
     ServerReleased,
     ServerRemoved,
     ServerSuppressed,
@@ -160,6 +162,12 @@ def _server_suppressed(event: ServerSuppressed) -> Line:
     )
 
 
+def _server_ejected(event: ServerEjected) -> Line:
+    return (
+        f"Ejecting service {_rs(event)} from VS {vs_name(event.vs)} for {event.pause:.0f} s: {event.evidence}"
+    )
+
+
 def _slow_start(event: SlowStart) -> Line:
     if event.over:
         return f"Slow start of service {_rs(event)} of VS {vs_name(event.vs)} is over: weight {event.weight}"
@@ -261,6 +269,8 @@ LOG: Final[Mapping[type[Event], Callable[[Any], Line]]] = {
     ServerKeptDespiteFailure: _server_kept,
     ServerReleased: lambda event: f"Service {_rs(event)} of VS {vs_name(event.vs)} is up again (it was kept)",
     ServerSuppressed: _server_suppressed,
+    ServerEjected: _server_ejected,
+    ServerReadmitted: lambda event: f"Readmitting service {_rs(event)} to VS {vs_name(event.vs)}",
     SlowStart: _slow_start,
     ServerRemoved: lambda event: f"service {_rs(event)} no longer exist",
     ServerWithdrawn: _server_withdrawn,

@@ -37,7 +37,7 @@ OFFLOADED = 1 << 14  # to a flowtable
 PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never gets into the table
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
-_STATUS, _PROTOINFO, _TIMEOUT = 3, 4, 7
+_STATUS, _PROTOINFO, _TIMEOUT, _STATUS_MASK = 3, 4, 7, 26
 _TCP, _FLAGS_ORIGINAL, _FLAGS_REPLY = 1, 4, 5  # CTA_PROTOINFO_TCP and its attributes
 _CLOSE_INIT, _ACK_SEEN = 0x04, 0x20  # IP_CT_TCP_FLAG_CLOSE_INIT and _MAXACK_SET
 
@@ -67,10 +67,15 @@ class Flow(NamedTuple):
     server_port: int
 
 
-def dump_request(family: Family | None, sequence: int, *, only_translated: bool = False) -> bytes:
+def dump_request(
+    family: Family | None, sequence: int, *, only_translated: bool = False, only_unanswered: bool = False
+) -> bytes:
     """Encode the request for the table of one address family, or of all. `only_translated` leaves out the
-    connections that keep their destination, such as those of checks; kernels before 5.15 ignore it."""
+    connections that keep their destination, such as those of checks; kernels before 5.15 ignore it, and
+    `only_unanswered` too."""
     body = struct.pack("=HH", 8, _STATUS) + _DESTINATION_NAT.to_bytes(4) if only_translated else b""
+    if only_unanswered:
+        body = _HEAD.pack(8, _STATUS) + bytes(4) + _HEAD.pack(8, _STATUS_MASK) + SEEN_REPLY.to_bytes(4)
     return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, body, family=family or 0, sequence=sequence)
 
 

@@ -82,6 +82,10 @@ INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) fo
 # such interface, as at a boot.
 INPUT_NAME, OUTPUT_NAME = (_keyed("meta", key, 16, TYPE_INTERFACE_NAME) for key in (6, 7))
 IS_TRACED, FAMILY, PROTOCOL = (_keyed("meta", key, 1) for key in (12, 15, 16))
+NEXT_HOP: Final = {
+    family: _keyed("rt", key, nft.LENGTH[family], TYPE_ADDRESS[family])
+    for family, key in ((Family.INET, 1), (Family.INET6, 2))
+}
 # Of the connection, in whichever direction the packet goes.
 VIRTUAL, SERVER = _addresses(20, 22, ORIGINAL), _addresses(19, 21, REPLY)
 CLIENT, CLIENT_PORT = _addresses(19, 21, ORIGINAL), _tracked(11, ORIGINAL, 2, TYPE_PORT)
@@ -145,6 +149,13 @@ def mask(bits: bytes, flips: bytes = b"", register: int = REGISTER) -> bytes:
 
 def compare(value: bytes, *, equal: bool = True) -> bytes:
     return expression("cmp", sreg=REGISTER, op=not equal, data=DATA(value=value))
+
+
+# `fib saddr type local` and `fib daddr type local`
+FROM_THIS_HOST, TO_THIS_HOST = (
+    expression("fib", dreg=REGISTER, result=3, flags=flags) + compare(struct.pack("=I", 2))
+    for flags in (1, 2)
+)
 
 
 def has_bits(field: Field, bits: int) -> bytes:
@@ -224,9 +235,12 @@ def translate_source(family: Family) -> bytes:
     return expression("nat", type=SNAT, family=nft.NFPROTO[family], reg_addr_min=REGISTER)
 
 
-def count_in(name: str) -> bytes:
-    """Count the packet in the element of a set that was loaded, which is added if necessary."""
-    return expression("dynset", set=name, op=ADD, sreg_key=REGISTER, expr=EXPRESSION(name="counter"))
+def count_in(name: str, seconds: int = 0) -> bytes:
+    """Count the packet in the element of a set that was loaded, which is added if necessary. With `seconds`
+    the element ends so long after its last packet."""
+    op, timeout = (UPDATE, (seconds * 1000).to_bytes(8)) if seconds else (ADD, None)
+    counter = EXPRESSION(name="counter")
+    return expression("dynset", set=name, op=op, sreg_key=REGISTER, timeout=timeout, expr=counter)
 
 
 def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
@@ -235,9 +249,9 @@ def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
     return load(*value, register=DATA_REGISTER) + keep_in(name, seconds, DATA_REGISTER)
 
 
-def keep_in(name: str, seconds: int, data: int | None = None) -> bytes:
+def keep_in(name: str, seconds: float, data: int | None = None) -> bytes:
     """Add what was loaded to a set, or prolong its element."""
-    timeout = (seconds * 1000).to_bytes(8)
+    timeout = round(seconds * 1000).to_bytes(8)
     return expression("dynset", set=name, op=UPDATE, sreg_key=REGISTER, sreg_data=data, timeout=timeout)
 
 
@@ -247,6 +261,11 @@ def delete_from(name: str) -> bytes:
 
 def offload_to(flowtable: str) -> bytes:
     return expression("flow_offload", flowtable=flowtable)
+
+
+def queue_to(number: int) -> bytes:
+    """Hand the packet to the program that reads a queue. It passes if none does."""
+    return expression("queue", num=number.to_bytes(2), flags=(1).to_bytes(2))
 
 
 def log_to(group: int) -> bytes:

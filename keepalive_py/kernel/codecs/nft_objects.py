@@ -71,7 +71,7 @@ class Set(NamedTuple):
     has_verdicts: bool = False
     flags: int = 0
     size: int = MAX_DYNAMIC_ELEMENTS
-    sweep_interval: int = 0
+    sweep_interval: float = 0
     capacity: int = 0
     has_counters: bool = False
 
@@ -207,6 +207,10 @@ class TableCodec:
             body = nft.ELEMENTS(set=name + self.suffix, elements=elements)
             yield self._message(kind, body, CREATE if kind == nft.NEW_ELEMENT else NLM_F_ACK)
 
+    def query(self, name: str, key: bytes) -> bytes:
+        """Encode the request for one element."""
+        return next(self._elements(nft.GET_ELEMENT, name, {key: MEMBER}))
+
     def dump(self, kind: int, set_name: str | None = None) -> bytes:
         """Encode a dump. For tables and chains the kernel also returns those of others."""
         return self._message(kind, nft.ELEMENTS(set=set_name), NLM_F_DUMP)
@@ -294,7 +298,7 @@ def _encode_set(definition: Set) -> bytes:
         flags=flags | (SET_MAP if value or has_verdicts else 0), key_type=_type_of(key),
         key_len=length_of(key), id=1, data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
         data_len=length_of(value) or None, desc=description or None,
-        gc_interval=sweep_interval * 1000 or None,
+        gc_interval=round(sweep_interval * 1000) or None,
         userdata=user_data or None, expr=nft.EXPRESSION(name="counter") if has_counters else None,
     )  # fmt: skip
 
@@ -303,9 +307,15 @@ def _type_of(fields: tuple[Field, ...]) -> int:
     return reduce(lambda types, each: types << 6 | each.type, fields, 0)
 
 
+def _raw_payload(field: Field) -> tuple[int, ...]:
+    """Return the numbers for a text such as `@nh,288,32`."""
+    base, offset, length = (value for _, value in field.arguments if isinstance(value, int))
+    return 7, 0, 0, base + 1, 8 * offset, 8 * length
+
+
 def _typeof(fields: tuple[Field, ...]) -> bytes:
     """Encode a text such as `numgen inc mod 2` or `ip daddr . th dport`."""
-    parts: tuple[bytes | int, ...] = TYPEOF[fields[0]]
+    parts: tuple[bytes | int, ...] = TYPEOF.get(fields[0]) or _raw_payload(fields[0])
     if len(fields) > 1:
         parts = (CONCATENATION, *(_typeof((each,)) for each in fields))
     kind, *arguments = parts

@@ -15,6 +15,7 @@ from keepalive_py.net import Family
 
 TABLE = "keepalive_py"  # of FULLNAT; the names of the others begin with it
 SERVICES_TABLE = "keepalive_py_services"  # of the nftables dataplane
+CLIENTS_TABLE, RELAY_TABLE = "keepalive_py_clients", "keepalive_py_relay"  # of the observer
 # nft(8) lists names without quotes, so it reads one that ends with a blank as another name. A saved ruleset
 # therefore never refers to such a table or set, and cannot fail on it.
 PRIVATE = " "
@@ -96,8 +97,10 @@ EXPRESSIONS: Final = {
     "numgen": Layout("dreg modulus type offset"),
     "objref": Layout("type name"),
     "payload": Layout("dreg base offset len sreg csum_type csum_offset csum_flags"),
+    "queue": Layout("num total flags"),
     "range": Layout("sreg op first last"),
     "reject": Layout("type icmp_code"),
+    "rt": Layout("dreg key"),
     "synproxy": Layout("mss wscale flags"),
     "target": Layout("name rev info"),
 }

@@ -97,6 +97,12 @@ def may_cost(turn, connection):
         return False
     if {connection.server, (connection.server, connection.kind)} & turn.lost_servers:
         return True
+    if (
+        turn.spares_new
+        and connection.kind != "udp"
+        and re.search("Refused|Errno 11[13]|Timeout", connection.error)
+    ):
+        return False
     if turn.lost_servers and not connection.server and "Connect call failed" in connection.error:
         return True  # by the dead server
     youth = MAX_UDP_YOUTH if connection.kind == "udp" else MAX_YOUTH

@@ -21,7 +21,7 @@ class Turn:
     """One operation on node `n` or server `r`. `lost_servers`: their connections end. `moves`: the switches
     choose other nodes. `died_at`: from then on nobody could ask the node. `misses_ends`: its replication
     paused, so copies may be left until they expire. `delays_ends`: they are left until the entry that saw a
-    reset expires."""
+    reset expires. `spares_new`: no attempt to connect may fail."""
 
     site: Site
     chance: random.Random
@@ -35,6 +35,7 @@ class Turn:
     died_at: float = 0.0
     misses_ends: bool = False
     delays_ends: bool = False
+    spares_new: bool = False
 
     @property
     def node(self):
@@ -154,10 +155,22 @@ def drain_a_server(turn):
 
 @operation
 def kill_a_server(turn):
-    site, turn.lost_servers = turn.site, {turn.r}
+    site, turn.lost_servers, turn.spares_new = turn.site, {turn.r}, True
     site.server[turn.r].shell("systemctl kill --signal=KILL nginx; systemctl stop nginx")
     site.wait(lambda: turn.r not in site.kernel_services(turn.n)[VIP, 80], "the removal of the server")
     site.server[turn.r].shell("systemctl start nginx")
+
+
+@operation
+def restart_each_server(turn):
+    """Without a drain. The next one follows when the checks have no objection to the last."""
+    site, turn.lost_servers, turn.spares_new = turn.site, set(SERVERS), True
+    for server in site.server.values():
+        server.shell("systemctl stop nginx; sleep 0.5; systemctl start nginx; sleep 1")
+        for n in NODES:
+            site.wait(
+                lambda n=n: (count := site.status(n)["servers"])["alive"] == count["total"], "the checks"
+            )
 
 
 @operation

@@ -80,6 +80,10 @@ def pool_lines(server: Row) -> Iterator[str]:
     yield f"{pool} (configured {server['configured_weight']})"
     if reason := idle_reason(server):
         yield reason
+    if clients := server.get("clients"):
+        if clients["ejection"]:
+            yield f"it returns when it answers, from {timestamp(clients['ejection']['trial_at'])} on"
+        yield f"handshakes of clients: {clients['begun']} begun, {clients['completed']} completed"
     if state_of(server) == "kept":
         yield "its checks fail; depool_threshold keeps it in the pool, because too few servers are up"
     if server["suppressed"]:

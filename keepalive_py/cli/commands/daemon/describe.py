@@ -43,12 +43,14 @@ def service_state(service: Row) -> tuple[str, str]:
         OVERRIDE_STATES[server["override"]["action"]] for server in servers if server["override"]
     )
     more = f", {kept} kept although down" if kept else ""
+    ejected = sum(server.get("state") == "ejected" for server in servers)
+    more += f", {ejected} ejected" if ejected else ""
     more += "".join(f", {count} {state}" for state, count in overrides.items())
     if sorry and sorry["in_use"]:
         return "red", f"sorry server in use, {alive} of {total} servers up{more}"
     if servers and not any(server["effective_weight"] for server in servers):
         return "red", f"no server gets connections, {alive} of {total} servers up{more}"
-    good = alive == total and not overrides
+    good = alive == total and not overrides and not ejected
     return ("green" if good else "yellow"), f"up, {alive} of {total} servers{more}"
 
 
@@ -80,6 +82,8 @@ def state_age(server: Row) -> float:
     """Return how many seconds ago the server came to the state of `server_state`."""
     if server["override"] is not None and server_state(server)[1] in OVERRIDE_STATES.values():
         return max(0.0, time.time() - float(server["override"]["created_at"]))
+    if state_of(server) == "ejected":
+        return max(0.0, time.time() - float(server["clients"]["ejection"]["ejected_at"]))
     age: float = server["age_seconds"]
     return age
 
@@ -102,6 +106,8 @@ def state_reason(server: Row) -> str:
 
 def idle_reason(server: Row) -> str:
     """Explain why a healthy server without an override gets no connections; "" if it does."""
+    if state_of(server) == "ejected":
+        return f"its clients fail: {server['clients']['ejection']['text']}"
     if state_of(server) == "standby":
         return "a backup server" if server["backup"] else "the backup servers are in use"
     return REASONS.get(state_of(server), "")

@@ -17,6 +17,7 @@ from keepalive_py.config.blocks.global_defs.process import ProcessSettings
 from keepalive_py.config.blocks.global_defs.scripts import ScriptSettings
 from keepalive_py.config.blocks.global_defs.sessions import SessionSettings
 from keepalive_py.config.blocks.global_defs.vrrp import VrrpSettings
+from keepalive_py.config.keywords.clients import ClientKeywords
 from keepalive_py.config.keywords.unsupported_globals import NO_EFFECT_GLOBALS, UNSUPPORTED_GLOBALS
 from keepalive_py.config.schema.declarations import Draft, Keyword, OnDuplicate, extra_keyword
 from keepalive_py.config.schema.global_value_types import ONCE, OptionalWord
@@ -48,6 +49,7 @@ TOP_LEVEL_GLOBALS: Final = (
 # The order of fields, and so of `config diff`, is that of the last base class first.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GlobalDefs(
+    ClientKeywords,
     MonitoringSettings,
     VrrpSettings,
     SessionSettings,

@@ -1,0 +1,132 @@
+"""Keywords that judge servers by what their clients get. Pure. `observer/` implements them."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
+from keepalive_py.config.schema.declarations import Draft, keyword
+from keepalive_py.config.schema.value_types import Switch
+from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.net import Address, Endpoint, Protocol, family_of
+
+if TYPE_CHECKING:
+    from keepalive_py.config.model import Config, RealServer, VirtualServer, VirtualServerGroup
+
+NAMES: Final = ("observe_clients", "redispatch", "check_via_service")
+DIRECT: Final = (Forwarding.DR, Forwarding.TUN)
+NOT_RELAYED: Final = ("UDP_CHECK", "DNS_CHECK", "PING_CHECK", "AGENT_CHECK")  # an agent is not the service
+# Without the bits to which the rules of Kubernetes and Tailscale react.
+MARK_BITS, MARK_BASE = 0x3FF33FFF, 0x40000000
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClientKeywords:
+    """The keywords of a virtual server, and their defaults in global_defs."""
+
+    __slots__ = ()
+
+    observe_clients: bool = keyword(
+        "observe_clients",
+        Switch(),
+        default=False,
+        since="ours",
+        doc="Eject a real server at which the TCP handshakes of clients fail. global_defs has the default.",
+    )
+    redispatch: bool = keyword(
+        "redispatch",
+        Switch(),
+        default=False,
+        since="ours",
+        doc="Observe clients, and send the next SYN of a failed one to another server. global_defs has the "
+        "default.",
+    )
+    check_via_service: bool = keyword(
+        "check_via_service",
+        Switch(),
+        default=False,
+        since="ours",
+        doc="Let checks by TCP travel as the packets of clients do. global_defs has the default.",
+    )
+
+
+class ServicePath(NamedTuple):
+    """How a client's packets reach a server: by DR, or through a `tunnel`."""
+
+    virtual: Address
+    tunnel: Tunnel | None
+
+    @property
+    def mark(self) -> int:
+        """The firewall mark by which a check asks for this path."""
+        tunnel = self.tunnel and (self.tunnel.type.value, self.tunnel.port, self.tunnel.checksum.value)
+        return zlib.crc32(self.virtual.packed + repr(tunnel).encode()) & MARK_BITS | MARK_BASE
+
+
+def path_to(virtual: Address, rs: RealServer) -> ServicePath:
+    return ServicePath(virtual, rs.tunnel if rs.forwarding is Forwarding.TUN else None)
+
+
+def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualServerGroup | None) -> None:
+    """Apply the defaults, and give the checks of DR and TUN the mark of their path."""
+    values = draft.values
+    if values.get("observe_clients") is False:
+        values.setdefault("redispatch", False)
+    for name in NAMES:
+        values.setdefault(name, defaults.get(name, False))
+    if values["protocol"] is not Protocol.TCP and not values["only_marks"]:
+        for name in ("observe_clients", "redispatch"):
+            if values[name] and name in draft.written:
+                draft.warn("not-tcp", f"`{name}` has no effect: it needs `protocol TCP`", field=name)
+            values[name] = False
+    values["observe_clients"] |= values["redispatch"]
+    if values["check_via_service"]:
+        values["real_servers"] = [_marked(rs, values["endpoint"], group) for rs in values["real_servers"]]
+
+
+def relayed_checks(vs: VirtualServer, config: Config) -> Iterator[tuple[ServicePath | None, str]]:
+    """Yield for each check that should reach a virtual address its path, or why it has none."""
+    for rs in vs.real_servers if vs.check_via_service else ():
+        for check in rs.checks:
+            if isinstance(check, NetworkCheckConfig) and _is_relayed(check, rs):
+                path = _find_path(rs, vs.endpoint, config.groups.get(vs.group or ""))
+                if path is None:
+                    yield None, "the file has no virtual address in the family of its server"
+                elif check.fwmark != path.mark:
+                    yield None, f"{check.KIND} has a fwmark of its own"
+                else:
+                    yield path, ""
+
+
+def _marked(rs: RealServer, endpoint: Endpoint | None, group: VirtualServerGroup | None) -> RealServer:
+    path = _find_path(rs, endpoint, group) if rs.forwarding in DIRECT else None
+    if path is None:
+        return rs
+
+    def marked(check: CheckConfig) -> CheckConfig:
+        if isinstance(check, NetworkCheckConfig) and _is_relayed(check, rs) and not check.fwmark:
+            return replace(check, fwmark=path.mark)
+        return check
+
+    return replace(rs, checks=tuple(map(marked, rs.checks)))
+
+
+def _is_relayed(check: NetworkCheckConfig, rs: RealServer) -> bool:
+    return (
+        rs.forwarding in DIRECT
+        and check.KIND not in NOT_RELAYED
+        and check.target.address == rs.endpoint.address
+    )
+
+
+def _find_path(
+    rs: RealServer, endpoint: Endpoint | None, group: VirtualServerGroup | None
+) -> ServicePath | None:
+    """Of a group, its first address counts."""
+    addresses: Iterable[Address] = [endpoint.address] if endpoint is not None else ()
+    if group is not None:
+        addresses = (member.addresses.first for member in group.members if member.addresses)
+    return next((path_to(each, rs) for each in addresses if family_of(each) is rs.endpoint.family), None)

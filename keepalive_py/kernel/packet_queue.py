@@ -1,0 +1,69 @@
+"""nfnetlink_queue: packets that wait for this process to change or drop them. pyroute2 does not have it.
+
+Standard: linux/netfilter/nfnetlink_queue.h.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from collections.abc import Callable
+from itertools import islice
+from typing import Final, NamedTuple
+
+from keepalive_py.errors import KernelError
+from keepalive_py.kernel.codecs import netlink
+from keepalive_py.kernel.codecs.netlink import NETFILTER, NLM_F_ACK, attribute, netfilter_message
+from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+
+PACKET, VERDICT, CONFIG = (3 << 8 | kind for kind in range(3))
+PACKET_HEADER, VERDICT_HEADER, MARK, PAYLOAD = 1, 2, 3, 10  # enum nfqnl_attr_type
+# NFQA_CFG_CMD with BIND, NFQA_CFG_PARAMS with COPY_PACKET, and NFQA_CFG_QUEUE_MAXLEN
+BIND: Final = (
+    attribute(1, b"\1\0\0\0") + attribute(2, struct.pack(">IB", 0xFFFF, 2)) + attribute(3, (8192).to_bytes(4))
+)
+NUMBERS: Final = range(47840, 47856)  # the first free one is used
+BATCH_SIZE: Final = 256
+
+
+class Queued(NamedTuple):
+    hook: int
+    mark: int
+    packet: bytes
+
+
+class PacketQueue:
+    """Raises KernelError, OSError."""
+
+    def __init__(self) -> None:
+        self._socket = NetlinkSocket(NETLINK_NETFILTER)
+        for self.number in NUMBERS:
+            sequence = self._socket.reserve(1)
+            self._socket.send(
+                netfilter_message(CONFIG, NLM_F_ACK, BIND, resource=self.number, sequence=sequence)
+            )
+            error = netlink.outcome(next(self._socket.answers(sequence, sequence))).errno
+            if error not in (errno.EPERM, errno.EBUSY):
+                break
+        if error:
+            self.close()
+            raise KernelError("open a queue of packets", error, "needs CONFIG_NETFILTER_NETLINK_QUEUE")
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def serve(self, handle: Callable[[Queued], bytes | None]) -> None:
+        """Replace each waiting packet by what `handle` returns; None drops it."""
+        for message in islice(self._socket.notifications(), BATCH_SIZE):
+            if message is None or message.type != PACKET:
+                continue
+            fields = netlink.attributes(message.payload[NETFILTER.size :])
+            number, hook = struct.unpack_from(">I2xB", fields[PACKET_HEADER])
+            packet = handle(Queued(hook, int.from_bytes(fields.get(MARK, b"")), bytes(fields[PAYLOAD])))
+            body = attribute(VERDICT_HEADER, struct.pack(">II", packet is not None, number))
+            if packet is not None and packet != fields[PAYLOAD]:
+                body += attribute(PAYLOAD, packet)
+            self._socket.send(netfilter_message(VERDICT, 0, body, resource=self.number))

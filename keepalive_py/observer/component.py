@@ -1,0 +1,157 @@
+"""observe_clients and redispatch, as a part of the daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.model import Config
+from keepalive_py.health.events import Event
+from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.service_state import ServerState
+from keepalive_py.observer.judge import Judge, Pools
+from keepalive_py.observer.source import Source
+from keepalive_py.observer.targets import Members, Way, is_observable, names_of
+from keepalive_py.observer.totals import Totals
+from keepalive_py.problem import Problem, merged
+from keepalive_py.system.conditions import Condition
+from keepalive_py.system.switch_interval import short_switch_interval
+
+__all__ = ["Observer"]
+
+REPAIR_INTERVAL, READ_INTERVAL = 1.0, 2.0  # s
+READ_PAUSE: Final = 150  # times the processor time of the last reading of all counters
+UNOBSERVED: Final = Problem(
+    "clients_unobserved",
+    "observe_clients or redispatch does not work; the checks go on",
+    remedy="mend the cause, or remove the keywords",
+)
+
+
+class Observer(Component):
+    """The component. `barred` returns the packets that access lists drop after the observer has seen them."""
+
+    name = "observer"
+
+    def __init__(
+        self, source: Source, pools: Pools, barred: Callable[[], Awaitable[Mapping[str, int]]]
+    ) -> None:
+        self._source, self._pools, self._barred = source, pools, barred
+        self._rules, self._polls, self._readings = Condition(), Condition(), Condition()
+        self._judge = Judge(source, pools, self._rules.wake)
+        self._config = Config()
+        self.totals = Totals(self._config, Members())
+        self._released: set[tuple[Way, bytes]] = set()
+        self._alone: set[ServerState] | None = None  # from which `_released` was computed
+        self._unobservable: list[Problem] = []
+        self._read_pause = READ_INTERVAL
+
+    async def configure(self, config: Config) -> None:
+        services = [each for each in self._pools.services() if each.vs.observe_clients]
+        if not services:
+            await self.release(keep_table=False)
+            return
+        await self._readings.pause()
+        members, lost = await asyncio.to_thread(Members, services), self.totals.lost
+        self._judge.configure(members)
+        self._judge.sees_all_answers = session_replication_of(config.extensions) is None
+        self._config, self.totals, self._alone = config, Totals(config, members), None
+        self.totals.lost = {service: lost[service] for service in services if service in lost}
+        what, remedy = "the clients of tunnels with remcsum cannot be observed", "use csum or nocsum"
+        self._unobservable = [
+            Problem(UNOBSERVED.kind, what, vs_name(service.vs), remedy=remedy)
+            for service in services
+            if not all(map(is_observable, service.vs.real_servers))
+        ]
+        await self._rules.keep(self._keep_rules, UNOBSERVED, every=REPAIR_INTERVAL)
+        await self._polls.pause()
+        self._polls.start(self._judge.poll, UNOBSERVED, every=0)
+        self._readings.start(self._read, UNOBSERVED, every=lambda: self._read_pause)
+
+    async def release(self, *, keep_table: bool) -> None:
+        if self._judge.members.services:
+            for condition in (self._rules, self._polls, self._readings):
+                await condition.end()
+            await self._judge.close()
+            await self._source.close()
+
+    def on_events(self, events: Sequence[Event]) -> None:
+        if self._judge.members.services and self._find_alone() != self._alone:
+            self._rules.wake()
+
+    def problems(self) -> list[Problem]:
+        return merged(self._ejections())
+
+    def _ejections(self) -> Iterator[Problem]:
+        what, remedy = (
+            "the server is ejected, because its clients fail",
+            "mend the server; it returns by itself",
+        )
+        for service in self._judge.members.services:
+            for server in service.servers if service.ejected else ():
+                if server.ejection is not None:
+                    place = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+                    yield Problem("server_ejected", what, place, str(server.ejection), remedy)
+
+    def _find_alone(self) -> set[ServerState]:
+        """Return the servers with redispatch for whose clients there is no other."""
+        recovering = {server.service for server in self._judge.recovered}
+        return {
+            server
+            for service in self._judge.members.services
+            if service.usable == 1 and service.vs.redispatch and service not in recovering
+            for server in service.servers
+            if server.is_usable
+        }
+
+    async def _keep_rules(self) -> list[Problem]:
+        members, alone = self._judge.members, self._find_alone()
+        alone.update(
+            server for target in self._judge.failing() for _, server in members.of(target) if server.is_usable
+        )
+        if alone != self._alone:
+            self._alone, self._released = alone, _released(members, alone)
+        await self._source.keep(self._config, members, self._released)
+        return self._unobservable
+
+    async def _read(self) -> list[Problem]:
+        totals, barred = self.totals, await self._barred()
+
+        def read() -> list[Problem]:
+            began = time.thread_time()
+            totals.update(self._source.read_all(), barred)
+            problems = list(self._lost_syns(totals))
+            self._read_pause = max(READ_INTERVAL, int(READ_PAUSE * (time.thread_time() - began)))
+            return problems
+
+        with short_switch_interval():
+            return await asyncio.to_thread(read)
+
+    def _lost_syns(self, totals: Totals) -> Iterator[Problem]:
+        for service, (arrived, sent) in totals.lost.items():
+            servers = [server.rs for server in service.servers if server.is_usable]
+            if any(map(self._source.is_local, servers)):
+                what = "the clients of a real server on this node cannot be observed"
+                yield Problem(UNOBSERVED.kind, what, vs_name(service.vs), remedy="rely on its checks")
+            elif all(map(is_observable, servers)):
+                what, evidence = (
+                    "SYNs arrive and reach no server",
+                    f"{sent} of the last {arrived} left this node",
+                )
+                yield Problem("syns_lost", what, vs_name(service.vs), evidence, "run keepalive-ctl doctor")
+
+
+def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:
+    """Return the servers for which no service wants its refusals held back."""
+    plain = [service for service in members.services if not service.vs.redispatch]
+    if len(plain) == len(members.services):
+        return set()
+    passing = alone.union(*(service.servers for service in plain))
+    names = (name for server in passing if server.service for name in names_of(server.service, server.rs))
+    return {
+        (way, name) for way, name in names if passing.issuperset(members.by_way.get(way, {}).get(name, ()))
+    }

@@ -1,0 +1,197 @@
+"""The observer's source on Linux: an nf_tables table, sockets, and conntrack."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import socket
+import threading
+import time
+from collections.abc import Callable, Collection
+from typing import Final
+
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import Config, Forwarding, RealServer
+from keepalive_py.dataplane import IPVS, NFTABLES, flows
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown, Verdict
+from keepalive_py.kernel.codecs.nft_frame import KINDS
+from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Address, family_of
+from keepalive_py.observer import rules
+from keepalive_py.observer.relay import Relay
+from keepalive_py.observer.source import Counts, Reading
+from keepalive_py.observer.targets import Members, Target, Way
+from keepalive_py.observer.totals import service_keys
+from keepalive_py.system.switch_interval import short_switch_interval
+
+POLL_INTERVAL, MAX_POLL_INTERVAL = 0.05, 0.25  # s
+POLL_PAUSE: Final = 50  # times the processor time of the last poll
+DISCARD: Final = ("127.0.0.1", 9)  # our rule drops the heartbeat before it gets there
+REASONS: Final = {
+    errno.ECONNREFUSED: Reason.REFUSED,
+    errno.ETIMEDOUT: Reason.TIMEOUT,
+    **dict.fromkeys((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES), Reason.UNREACHABLE),
+}
+
+
+class KernelSource:
+    """A `Source`. `reschedule` has IPVS choose again for a SYN whose server has weight 0."""
+
+    def __init__(self, dataplane: str, relay: Relay, reschedule: Callable[[], None]) -> None:
+        self._dataplane, self._relay, self._reschedule = dataplane, relay, reschedule
+        self._namespace: str | None = None
+        self._members, self._base = Members(), Objects()
+        self._released: Collection[tuple[Way, bytes]] | None = None
+        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        self._table: NamedTable | None = None  # for threads
+        self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
+        self._heartbeat: socket.socket | None = None
+        self._pause = POLL_INTERVAL
+
+    async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
+        if self._dataplane not in (IPVS, NFTABLES):
+            raise KeepaliveError(f"the kernel does not see the packets of the dataplane {self._dataplane}")
+        self._namespace = config.global_defs.net_namespace_ipvs
+        table = self._table = self._table or NamedTable(CLIENTS_TABLE, self._namespace)
+        reader = self._reader = self._reader or NamedTable(CLIENTS_TABLE, self._namespace)
+        reader.codec = table.codec
+
+        def write() -> None:
+            with self._lock:
+                if members is not self._members:
+                    self._base, self._members, self._released = self._build(config, members), members, None
+                if released == self._released:
+                    table.repair()
+                else:
+                    self._released = None
+                    table.keep(rules.with_released(self._base, released), adopts=False)
+                    self._released = released
+
+        with short_switch_interval():
+            await asyncio.to_thread(write)
+        if any(service.vs.redispatch for service in members.services):
+            self._heartbeat = self._heartbeat or self._open(socket.AF_INET, socket.SOCK_DGRAM)
+            self._heartbeat.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, rules.HEARTBEAT_MARK)
+            self._beat()
+            if not any(reader.expirations("running")) and reader.exists():
+                raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
+
+    def _build(self, config: Config, members: Members) -> Objects:
+        blocks = [service.vs for service in members.services]
+        options = rules.Options(
+            in_ipvs=self._dataplane == IPVS,
+            has_fullnat=any(rs.forwarding is Forwarding.FNAT for vs in blocks for rs in vs.real_servers),
+            has_syn_proxy=any(vs.syn_proxy for vs in blocks),
+            redispatches=any(vs.redispatch for vs in blocks),
+        )
+        return rules.table(
+            members.by_way, (key for vs in blocks for key in service_keys(vs, config)), options
+        )
+
+    def _beat(self) -> None:
+        if self._heartbeat is not None:
+            with contextlib.suppress(OSError):
+                self._heartbeat.sendto(b"", DISCARD)
+
+    async def waiting(self) -> dict[Target, float]:
+        await asyncio.sleep(self._pause)
+        if self._reader is None:
+            return {}
+        began = time.thread_time()
+        self._beat()
+        found = {
+            Target(way, key): rules.WAIT_TIME - left / 1000
+            for way in self._members.by_way
+            for key, left in self._reader.expirations(f"waiting_{way.name}")
+            if left > 2000 * rules.ANSWERED_TIME
+        }
+        self._pause = min(max(POLL_INTERVAL, POLL_PAUSE * (time.thread_time() - began)), MAX_POLL_INTERVAL)
+        return found
+
+    def counts(self, target: Target) -> Counts:
+        def read(word: str) -> tuple[int, int]:
+            assert self._reader is not None
+            return self._reader.counter(f"{word}_{target.way.name}", target.key)
+
+        completed, left = read("completed")
+        counts = Counts(read("begun")[0], completed, idle=rules.COUNT_TIME - left / 1000)
+        if not target.way.sees_answers:
+            return counts
+        return counts._replace(known=read("known")[0], refused=read("refused")[0] + read("icmp_refused")[0])
+
+    def read_all(self) -> Reading:
+        def read(name: str) -> dict[bytes, int]:
+            if self._table is None or name not in self._base.sets:
+                return {}
+            return {key: packets for key, (packets, _) in self._table.counters(name).items()}
+
+        def of_targets(word: str, port: bytes = b"") -> dict[Target, int]:
+            ways = self._members.by_way
+            return {
+                Target(way, key + port): n for way in ways for key, n in read(f"{word}_{way.name}").items()
+            }
+
+        with self._lock:
+            kinds = KINDS.values()
+            arrived = {
+                kind.decode(key): n for kind in kinds for key, n in read(f"arrived_{kind.name}").items()
+            }
+            return Reading(
+                arrived, of_targets("begun") | of_targets("others", bytes(4)), of_targets("completed")
+            )
+
+    def is_local(self, rs: RealServer) -> bool:
+        address = rs.endpoint.address
+        with contextlib.suppress(OSError), self._open(family_of(address), socket.SOCK_DGRAM) as router:
+            router.connect((str(address), DISCARD[1]))  # this sends nothing
+            return address.is_loopback or router.getsockname()[0] == str(address)
+        return False
+
+    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+        try:
+            with self._open(target.way.family, socket.SOCK_STREAM) as probe, contextlib.ExitStack() as stack:
+                probe.bind((str(_source_of(rs) or ""), 0))
+                if target.virtual is not None and target.way.inner is target.way.family:
+                    stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
+                await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))
+        except ConnectionResetError:
+            pass  # after the handshake
+        except (KeepaliveError, OSError) as error:
+            reason = REASONS.get(error.errno or 0) if isinstance(error, OSError) else None
+            return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
+        return PASSED
+
+    async def move_clients(self, targets: Collection[Target]) -> None:
+        self._reschedule()
+        if servers := {(each.server.packed, each.port) for each in targets if each.way.sees_answers}:
+            with short_switch_interval():
+                await asyncio.to_thread(run_in, self._namespace, lambda: flows.delete_unanswered(servers))
+
+    async def close(self) -> None:
+        table, opened = self._table, (self._reader, self._heartbeat)
+        self._table = self._reader = self._heartbeat = None
+        for each in opened:
+            if each is not None:
+                each.close()
+
+        def remove(table: NamedTable) -> None:
+            with self._lock, contextlib.closing(table):
+                self._members, self._base = Members(), Objects()
+                table.remove()
+
+        if table is not None:
+            await asyncio.to_thread(remove, table)
+
+    def _open(self, family: int, kind: int) -> socket.socket:
+        return run_in(self._namespace, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))
+
+
+def _source_of(rs: RealServer) -> Address | None:
+    """Return the address from which the server is checked: with check_via_service a local one of FULLNAT."""
+    bound = (check.bindto for check in rs.checks if isinstance(check, NetworkCheckConfig) and check.bindto)
+    return next((each for each in bound if family_of(each) is rs.endpoint.family), None)

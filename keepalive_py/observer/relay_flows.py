@@ -1,0 +1,91 @@
+"""The connections of the relay, and the changes to their packets. Pure."""
+
+from __future__ import annotations
+
+import struct
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+from keepalive_py.config.keywords.clients import ServicePath
+from keepalive_py.net import Endpoint
+from keepalive_py.wire import probes, tcp
+from keepalive_py.wire.icmp import checksum
+
+FLOW_TIME: Final = 60  # s for which an idle connection is known at least
+MSS_OPTION: Final = b"\2\4"
+
+
+class Segment(NamedTuple):
+    """A packet of TCP. `body` begins with the header of TCP."""
+
+    source: bytes
+    destination: bytes
+    body: bytes
+
+    @classmethod
+    def decode(cls, packet: bytes) -> Segment:
+        if packet[0] >> 4 == 4:
+            return cls(packet[12:16], packet[16:20], packet[(packet[0] & 15) * 4 :])
+        return cls(packet[8:24], packet[24:40], packet[40:])
+
+    def encode(self) -> bytes:
+        head, tail = self.body[:16], self.body[18:]
+        pseudo = self.source + self.destination + struct.pack(">II", len(self.body), probes.TCP)
+        body = head + checksum(pseudo + head + tail).to_bytes(2) + tail
+        return probes.ip_packet(ip_address(self.source), ip_address(self.destination), probes.TCP, body)
+
+
+class Flow(NamedTuple):
+    path: ServicePath
+    sequence: int  # of its SYN
+
+
+class Flows:
+    """Connections by our address and both ports, and then by server: the kernel may use a port for
+    several."""
+
+    def __init__(self) -> None:
+        self._recent: dict[bytes, dict[bytes, Flow]] = {}
+        self._older: dict[bytes, dict[bytes, Flow]] = {}
+        self._turned_at = 0.0
+
+    def expire(self, now: float) -> None:
+        if now - self._turned_at > FLOW_TIME:
+            self._recent, self._older, self._turned_at = {}, self._recent, now
+
+    def path_of(self, request: Segment, new: ServicePath | None) -> ServicePath | None:
+        """Return the path of a packet of ours. A SYN begins a connection with the `new` one."""
+        ends = request.source + request.body[:4]
+        flows = self._recent.setdefault(ends, self._older.pop(ends, {}))
+        if new is not None and request.body[13] & tcp.SYN:
+            flows.pop(request.destination, None)
+            flows[request.destination] = Flow(new, int.from_bytes(request.body[4:8]))
+        flow = flows.get(request.destination)
+        return None if flow is None else flow.path
+
+    def restore(self, answer: Segment) -> bytes | None:
+        """Return an answer from a virtual address as one from its server, or None for other packets."""
+        body = answer.body
+        ends = answer.destination + body[2:4] + body[:2]
+        known = self._recent.get(ends) or self._older.get(ends, {})
+        flows = [
+            (server, flow) for server, flow in known.items() if flow.path.virtual.packed == answer.source
+        ]
+        if not flows or len(body) < probes.TCP_HEADER:
+            return None
+        if body[13] & tcp.ACK:
+            flows.sort(key=lambda each: -((int.from_bytes(body[8:12]) - each[1].sequence) % tcp.MODULUS))
+        server, flow = flows[-1]
+        if flow.path.tunnel is not None and body[13] & tcp.SYN and body[20:22] == MSS_OPTION:
+            size = int.from_bytes(body[22:24]) - probes.overhead(flow.path.virtual, flow.path.tunnel)
+            body = body[:22] + max(0, size).to_bytes(2) + body[24:]
+        return Segment(server, answer.destination, body).encode()
+
+
+def on_the_wire(request: Segment, path: ServicePath) -> bytes:
+    """Return a packet for a server as IPVS would send that of a client."""
+    packet = request._replace(destination=path.virtual.packed).encode()
+    if path.tunnel is None:
+        return packet
+    source = Endpoint(ip_address(request.source), int.from_bytes(request.body[:2]))
+    return probes.encapsulated(packet, source, ip_address(request.destination), path.tunnel)

@@ -1,0 +1,281 @@
+"""The table that counts the handshakes of each server, and holds its refusals back. Pure.
+
+A SYN puts its server into the set `waiting` for WAIT_TIME, and a completed handshake shortens that to
+ANSWERED_TIME. So the set has little but the servers that owe an answer, and only it is polled. Deleting the
+element instead would leave one for each connection in the same hash chain, until the kernel sweeps.
+
+With NAT the server's SYN-ACK completes a handshake. With DR and TUN we see only the client's first ACK.
+
+A connection's refusals are dropped for HOLD_TIME and pass afterwards, and only while the daemon's heartbeat
+arrives. That is a datagram, since a changed set would make every owner of a table compare it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from keepalive_py.config.model import Forwarding, TunnelType
+from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.conntrack import PROXIED
+from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN, Field, load
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, SLOT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nftables import LENGTH
+from keepalive_py.net import Family, Protocol
+from keepalive_py.observer.targets import Way
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.wire import probes
+
+# Seconds.
+WAIT_TIME, ANSWERED_TIME, SWEEP_INTERVAL = 1.5, 0.02, 0.25
+COUNT_TIME: Final = 86400  # for which an idle counter is kept
+CLIENT_TIME: Final = 60  # for which a client is known to be answered
+ACK_TIME: Final = 5  # for which a client's first ACK is awaited
+HOLD_TIME, PASS_TIME = 1.5, 8
+HEARTBEAT_TIME: Final = 1
+HEARTBEAT_MARK: Final = 0x6B700042
+MAX_CLIENTS, MAX_CONNECTIONS = 4096, 1 << 16
+# At both hooks a packet has the addresses of client and server, also with FULLNAT.
+ARRIVE, LEAVE = Hook("filter", objects.PREROUTING, -95), Hook("filter", objects.POSTROUTING, 75)
+EXPIRING: Final = objects.SET_DYNAMIC | objects.SET_TIMEOUT
+TCP: Final = rule.of_protocol(Protocol.TCP)
+FLAGS: Final = SYN | ACK | RST | FIN
+CONSTANT: Final = rule.next_number(1, 0)
+ACKNOWLEDGEMENT: Final = rule.payload(rule.TRANSPORT_HEADER, 8, 4)
+ICMP_TYPE, ICMP_CODE = (rule.payload(rule.TRANSPORT_HEADER, offset, 1) for offset in (0, 1))
+UNREACHABLE: Final = {Family.INET: (probes.ICMP, 3), Family.INET6: (probes.ICMP6, 1)}
+NEEDS_FRAGMENTS: Final = 4  # a code of ICMP
+
+Names = Mapping[Way, Collection[bytes]]  # see `targets.names_of`
+
+
+class Options(NamedTuple):
+    in_ipvs: bool
+    has_fullnat: bool
+    has_syn_proxy: bool
+    redispatches: bool
+
+
+class Packet(NamedTuple):
+    """The fields of one kind of packet, and what it must `match` to have them."""
+
+    match: bytes
+    target: tuple[Field, ...]  # the key of a `Target`
+    client: tuple[Field, Field]
+    flags: Field = rule.TCP_FLAGS
+
+    @property
+    def connection(self) -> tuple[Field, ...]:
+        return (*self.client, self.target[0], self.target[-1])
+
+    def has_flags(self, flags: int, among: int = FLAGS) -> bytes:
+        return self.match + load(self.flags) + rule.mask(bytes([among])) + rule.compare(bytes([flags]))
+
+
+def table(servers: Names, services: Iterable[ServiceKey], options: Options) -> Objects:
+    """Return the table with no server released."""
+    built = Objects()
+    arrive = [TCP + rule.tcp_flags(0, SYN | RST) + ACCEPT, *_count_arrivals(built, services, options)]
+    leave = [TCP + rule.tcp_flags(0, SYN) + ACCEPT] if all(way.sees_answers for way in servers) else []
+    for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
+        rules = _Rules(built, way, servers[way], options)
+        leave += rules.requests()
+        arrive += rules.answers() if way.sees_answers else ()
+    built.sets["running"] = Set((SLOT,), flags=EXPIRING)
+    beat = rule.has_number(rule.MARK, HEARTBEAT_MARK) + CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
+    built.chains["arrive"] = Chain(tuple(arrive), ARRIVE)
+    built.chains["leave"] = Chain((*leave, beat + rule.DROP), LEAVE)
+    return built
+
+
+def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objects:
+    """Return the table in which the refusals of these servers pass at once."""
+    built = Objects(base.chains, base.sets, dict(base.elements))
+    for way, name in released:
+        for prefix in ("", "icmp_"):
+            set_name = f"{prefix}released{'_any' * (len(name) == LENGTH[way.family])}_{way.name}"
+            if set_name in built.sets:
+                built.elements.setdefault(set_name, {})[name] = MEMBER
+    return built
+
+
+def _count_arrivals(built: Objects, services: Iterable[ServiceKey], options: Options) -> Iterator[bytes]:
+    rules = [rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT] if options.has_syn_proxy else []
+    for kind, name in add_service_sets(built, "services", services):
+        key, counters = (
+            load(*kind.in_packet if options.in_ipvs else kind.in_connection),
+            f"arrived_{kind.name}",
+        )
+        built.sets[counters] = Set(kind.in_packet, flags=EXPIRING)
+        count = key + rule.count_in(counters, COUNT_TIME)
+        rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(name) + count + ACCEPT)
+    built.chains["arrived"] = Chain((*rules, ACCEPT))
+    yield TCP + rule.tcp_flags(SYN, FLAGS) + rule.jump("arrived")
+
+
+class _Rules:
+    """Adds the chains and sets of one way to a table. A set is declared by its first use."""
+
+    def __init__(self, built: Objects, way: Way, names: Collection[bytes], options: Options) -> None:
+        self._built, self._way, self._options = built, way, options
+        self._names: dict[str, objects.Elements] = {}  # "_any" has the servers without a port
+        for name in names:
+            self._names.setdefault("_any" * (len(name) == LENGTH[way.family]), {})[name] = MEMBER
+
+    def requests(self) -> Iterator[bytes]:
+        """Yield the rules for packets that leave for a server."""
+        way, packet = self._way, _request(self._way)
+        target, connection = packet.target, packet.connection
+        before = [] if way.method is Forwarding.TUN else [rule.FROM_THIS_HOST + ACCEPT]
+        begin = [self._count("begun", target), self._wait(target, WAIT_TIME)]
+        if way.sees_answers:
+            begin.append(self._is_answered(packet.client[0]) + self._count("known", target))
+            if self._options.has_syn_proxy and self._options.redispatches:
+                # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
+                is_proxied = load(ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
+                begin.append(is_proxied + self._keep("passing", connection, PASS_TIME))
+        else:
+            before.append(self._keep("pending", connection, ACK_TIME))
+            done = [load(*connection) + rule.delete_from(self._name("pending")), *self._complete(target)]
+            is_first = packet.has_flags(ACK, SYN | ACK | RST) + self._has("pending", connection)
+            yield is_first + self._chain("complete", packet, done)
+        for suffix, is_ours, _ in self._servers(packet):
+            # Clients choose the port, so only one that the server has served can make it a suspect.
+            others = (
+                [self._lacks("served", target) + self._count("others", target[:1]) + ACCEPT] if suffix else []
+            )
+            yield (
+                packet.has_flags(SYN)
+                + is_ours
+                + self._chain(f"begin{suffix}", packet, before + others + begin)
+            )
+
+    def answers(self) -> Iterator[bytes]:
+        """Yield the rules for what a server answers to a SYN."""
+        family, is_own = self._way.family, rule.TO_THIS_HOST + ACCEPT
+        server, server_port, client, client_port = rule.ENDS[family]
+        packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
+        done = [is_own, *self._complete(packet.target), self._keep("clients", (client,), CLIENT_TIME)]
+        # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
+        is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
+        for suffix, is_ours, name in self._servers(packet):
+            yield packet.has_flags(SYN | ACK) + is_ours + self._chain("complete", packet, done)
+            is_ours += self._has("served", packet.target) if suffix else b""
+            rules = [is_own, self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
+            yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
+
+        protocol, kind = UNREACHABLE[family]
+        quoted = _inner(rule.only(family) + rule.of_protocol(protocol), rule.TRANSPORT_HEADER, 8, family)
+        is_error = quoted.match + load(ICMP_TYPE) + rule.compare(bytes([kind]))
+        if family is Family.INET:
+            is_error += load(ICMP_CODE) + rule.compare(bytes([NEEDS_FRAGMENTS]), equal=False)
+        for suffix, is_ours, name in self._servers(quoted, "icmp_"):
+            # An error may quote too little for the flags.
+            is_later = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
+            rules = [is_own, is_later, *self._refusal(quoted, "icmp_", suffix, name)]
+            yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
+
+    def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:
+        """Count it, unless the server may bar that client, and hold it back."""
+        count, client = self._count(f"{prefix}refused", packet.target), rule.DESTINATION[self._way.family]
+        yield self._is_answered(client) + count
+        if self._options.has_fullnat:
+            yield self._lacks("clients", (client,)) + rule.has_bits(rule.STATUS, rule.STATUS_SNAT) + count
+        if self._options.redispatches:
+            released, connection = self._name(f"{prefix}released{suffix}"), packet.connection
+            held, passing = f"{prefix}held", f"{prefix}passing"
+            self._built.sets[released] = Set(name)
+            yield load(*name) + rule.is_in(released) + ACCEPT
+            yield CONSTANT + rule.is_not_in("running") + ACCEPT
+            note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
+            yield self._lacks(passing, connection) + note
+            yield self._has(held, connection) + rule.DROP
+
+    def _servers(self, packet: Packet, prefix: str = "") -> Iterator[tuple[str, bytes, tuple[Field, ...]]]:
+        """Yield for the servers with and without a port: a suffix, their match, and the fields of their
+        names."""
+        for suffix in sorted(self._names):
+            name = self._name(f"{prefix}servers{suffix}")
+            fields = packet.target[:1] if suffix else (packet.target[0], packet.target[-1])
+            self._built.sets.setdefault(name, Set(fields))
+            self._built.elements[name] = self._names[suffix]
+            yield suffix, load(*fields) + rule.is_in(name), fields
+
+    def _complete(self, target: tuple[Field, ...]) -> Iterator[bytes]:
+        yield self._count("completed", target)
+        # An element keeps its first timeout, and nft(8) cannot load one that expires later than that.
+        yield self._wait(target, WAIT_TIME) + self._wait(target, ANSWERED_TIME)
+        if "_any" in self._names:  # to look a target up in `completed` would count it
+            yield self._keep("served", target, COUNT_TIME)
+
+    def _wait(self, target: tuple[Field, ...], seconds: float) -> bytes:
+        return load(*target) + rule.keep_in(
+            self._set("waiting", target, sweep_interval=SWEEP_INTERVAL), seconds
+        )
+
+    def _is_answered(self, client: Field) -> bytes:
+        return load(client) + rule.is_in(self._set("clients", (client,), MAX_CLIENTS))
+
+    def _count(self, word: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.count_in(self._set(word, key), COUNT_TIME)
+
+    def _keep(self, word: str, key: tuple[Field, ...], seconds: float) -> bytes:
+        return load(*key) + rule.keep_in(self._set(word, key, MAX_CONNECTIONS), seconds)
+
+    def _has(self, word: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.is_in(self._name(word))
+
+    def _lacks(self, word: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.is_not_in(self._name(word))
+
+    def _set(
+        self,
+        word: str,
+        key: tuple[Field, ...],
+        size: int = objects.MAX_DYNAMIC_ELEMENTS,
+        sweep_interval: float = 0,
+    ) -> str:
+        declared = Set(key, flags=EXPIRING, size=size, sweep_interval=sweep_interval)
+        self._built.sets.setdefault(self._name(word), declared)
+        return self._name(word)
+
+    def _chain(self, word: str, packet: Packet, rules: Iterable[bytes]) -> bytes:
+        """Add a chain, and return the jump to it. Each rule tells nft(8) which headers it reads."""
+        self._built.chains[self._name(word)] = Chain((*(packet.match + each for each in rules), ACCEPT))
+        return rule.jump(self._name(word))
+
+    def _name(self, word: str) -> str:
+        return f"{word}_{self._way.name}"
+
+
+def _request(way: Way) -> Packet:
+    source, source_port, destination, port = rule.ENDS[way.family]
+    if way.method is not Forwarding.TUN:
+        hop = () if way.sees_answers else (rule.NEXT_HOP[way.family],)
+        return Packet(rule.only(way.family, Protocol.TCP), (*hop, destination, port), (source, source_port))
+    protocol, header = {
+        TunnelType.IPIP: (probes.IPIP if way.inner is Family.INET else probes.IPV6, 0),
+        TunnelType.GUE: (probes.UDP, 12),
+        TunnelType.GRE: (probes.GRE, 8 if way.tunnel.checksum else 4),
+    }[way.tunnel.type]
+    start = probes.IP_HEADER[4 if way.family is Family.INET else 6] + header
+    inner = _inner(rule.only(way.family) + rule.of_protocol(protocol), rule.NETWORK_HEADER, start, way.inner)
+    return inner._replace(target=(destination, *inner.target))
+
+
+def _inner(match: bytes, base: int, start: int, family: Family) -> Packet:
+    """Return a segment of TCP without IP options that begins at `start` of another packet."""
+
+    def at(offset: int, length: int) -> Field:
+        return rule.payload(base, start + offset, length, rule.TYPE_INTEGER)
+
+    protocol, source, header = (9, 12, 20) if family is Family.INET else (6, 8, 40)
+    size = LENGTH[family]
+    return Packet(
+        match + load(at(protocol, 1)) + rule.compare(bytes([Protocol.TCP])),
+        (at(source + size, size), at(header + 2, 2)),
+        (at(source, size), at(header, 2)),
+        at(header + 13, 1),
+    )

@@ -1,0 +1,56 @@
+"""What the observer needs from its host."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple, Protocol
+
+from keepalive_py.config.model import Config, RealServer
+from keepalive_py.health.verdict import Verdict
+from keepalive_py.observer.targets import Members, Target, Way
+from keepalive_py.plan.table import ServiceKey
+
+
+class Counts(NamedTuple):
+    """The handshakes of a target. `known` and `refused` count only for clients that a server has answered
+    lately: their SYNs, and their refusals. `idle` are the seconds since the last one was completed."""
+
+    begun: int = 0
+    completed: int = 0
+    known: int = 0
+    refused: int = 0
+    idle: float = float("inf")
+
+
+class Reading(NamedTuple):
+    """All counters. `arrived` are the SYNs for each service."""
+
+    arrived: Mapping[ServiceKey, int]
+    begun: Mapping[Target, int]
+    completed: Mapping[Target, int]
+
+
+class Source(Protocol):
+    """The methods raise KeepaliveError and OSError."""
+
+    async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
+        """Observe these servers, and hold back the refusals of those that are not `released`."""
+
+    async def waiting(self) -> Mapping[Target, float]:
+        """Wait for the next poll. Return the targets that owe an answer, with the age of their last SYN."""
+
+    def counts(self, target: Target) -> Counts: ...
+
+    def read_all(self) -> Reading:
+        """It blocks."""
+
+    def is_local(self, rs: RealServer) -> bool:
+        """Return whether the server is this node, whose packets are not seen."""
+
+    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+        """Connect as a client would, without a timeout. Raises nothing."""
+
+    async def move_clients(self, targets: Collection[Target]) -> None:
+        """Let the next SYN of each unanswered client be scheduled anew."""
+
+    async def close(self) -> None: ...

@@ -1,0 +1,68 @@
+"""The handshakes of all servers, and the SYNs that reach none. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.health.service_state import ServerState, ServiceState, Tier
+from keepalive_py.observer.source import Reading
+from keepalive_py.observer.targets import Members
+from keepalive_py.plan.desired import slots
+from keepalive_py.plan.table import ServiceKey
+
+MAX_KEYS: Final = 256  # of a group whose SYNs are counted on arrival
+MIN_SYNS: Final = 3  # of one comparison
+MAX_IDLE_READINGS: Final = 10  # after which a finding ends for lack of clients
+
+
+def service_keys(vs: VirtualServer, config: Config) -> Iterator[ServiceKey]:
+    return (slot.service.key for slot in islice(slots(vs, config), MAX_KEYS))
+
+
+class Totals:
+    """`lost` has the services of which most SYNs reached no server in two comparisons in a row, with the SYNs
+    that arrived and that left."""
+
+    def __init__(self, config: Config, members: Members) -> None:
+        self._config, self._members = config, members
+        self.begun, self.completed = Counter[ServerState](), Counter[ServerState]()
+        self.lost: dict[ServiceState, tuple[int, int]] = {}
+        self._compared: dict[ServiceState, tuple[int, int]] = {}
+        self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
+
+    def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
+        """`barred` are the packets that access lists have dropped after their arrival, by service."""
+        begun, completed, sent = Counter[ServerState](), Counter[ServerState](), Counter[ServiceState]()
+        for target, count in reading.begun.items():
+            for service, server in self._members.of(target):
+                begun[server] += count
+                completed[server] += reading.completed.get(target, 0)
+                sent[service] += count
+        self.begun, self.completed = begun, completed
+        for service in self._members.services:
+            keys = service_keys(service.vs, self._config) if reading.arrived else ()
+            arrived = sum(
+                reading.arrived.get(key, 0) - (barred.get(str(key), 0) if barred else 0) for key in keys
+            )
+            self._compare(service, arrived, sent[service])
+
+    def _compare(self, service: ServiceState, *counts: int) -> None:
+        before = self._compared.setdefault(service, (counts[0], counts[1]))
+        arrived, sent = counts[0] - before[0], counts[1] - before[1]
+        is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
+        if is_open and 0 <= arrived < MIN_SYNS and self._suspects.get(service, 0) < MAX_IDLE_READINGS:
+            if service in self._suspects:
+                self._suspects[service] += 1
+            return
+        self._compared[service] = counts[0], counts[1]
+        if is_open and arrived >= MIN_SYNS and 0 <= 2 * sent < arrived:
+            if service in self._suspects or service in self.lost:
+                self.lost[service] = arrived, sent
+            self._suspects[service] = 0
+        else:
+            self._suspects.pop(service, None)
+            self.lost.pop(service, None)

@@ -1,0 +1,82 @@
+"""Simulated clients for observe_clients: the test says at which servers they fail."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from keepalive_py.config.model import Config, RealServer
+from keepalive_py.health.decision import shown
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
+from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
+from keepalive_py.net import Endpoint, Family, parse_address
+from keepalive_py.observer.kernel_source import POLL_INTERVAL
+from keepalive_py.observer.source import Counts, Reading
+from keepalive_py.observer.targets import Members, Target, Way, names_of
+
+# For a service by firewall mark, whose file does not say where clients connect to.
+ANY_ADDRESS: Final = {Family.INET: parse_address("192.0.2.1"), Family.INET6: parse_address("2001:db8::1")}
+ANY_PORT: Final = 80
+
+
+class SimulatedClients:
+    """A `Source` of the observer. A server with a fault gets a client at each poll while it has a weight."""
+
+    def __init__(self, faults: dict[Endpoint, Reason]) -> None:
+        self._faults = faults
+        self._members = Members()
+        self._begun, self._completed = Counter[Target](), Counter[Target]()
+        self.changed = asyncio.Event()
+
+    async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
+        self._members = members
+
+    async def waiting(self) -> dict[Target, float]:
+        if not self._faults and not self.changed.is_set():
+            await self.changed.wait()
+        self.changed.clear()
+        await asyncio.sleep(POLL_INTERVAL)
+        waiting = {}
+        for target, server in self._served():
+            if target not in self._begun:  # it has served before its fault
+                self._begun[target] = self._completed[target] = 1
+            self._begun[target] += 1
+            if server in self._faults:
+                waiting[target] = 0.0
+            else:
+                self._completed[target] += 1
+        return waiting
+
+    def _served(self) -> Iterator[tuple[Target, Endpoint]]:
+        for service in self._members.services:
+            own = [each.addresses.first for each in service.members if each.addresses]
+            own += [service.vs.endpoint.address] if service.vs.endpoint else []
+            for server in (each for each in service.servers if shown(service, each).weight):
+                address = server.rs.endpoint.address
+                way, name = min(names_of(service, server.rs), key=lambda each: (each[0].name, each[1]))
+                port = (name if name != address.packed else encode_endpoint(address, ANY_PORT))[-4:]
+                virtual = b"" if way.sees_answers else (*own, ANY_ADDRESS[way.inner])[0].packed
+                yield Target(way, address.packed + virtual + port), server.rs.endpoint
+
+    def counts(self, target: Target) -> Counts:
+        return Counts(self._begun[target], self._completed[target])
+
+    def read_all(self) -> Reading:
+        return Reading({}, dict(self._begun), dict(self._completed))
+
+    def is_local(self, rs: RealServer) -> bool:
+        return False
+
+    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+        fault = self._faults.get(rs.endpoint)
+        if fault is Reason.TIMEOUT:
+            await asyncio.Event().wait()
+        return PASSED if fault is None else Failed(fault)
+
+    async def move_clients(self, targets: Collection[Target]) -> None:
+        """Do nothing: the simulated table has no connections."""
+
+    async def close(self) -> None:
+        self._members = Members()

@@ -1,0 +1,64 @@
+"""What clients get when a server dies, with IPVS; and checks that travel by DR and TUN."""
+
+import pytest
+from lab.death_cases import *  # noqa: F403
+from lab.death_cases import NO_CHECKS, kill_under_traffic, require_loadable
+from lab.deaths import PORT
+from lab.topology import GUE_PORT, VIP
+
+GUE = f"TUN type gue port {GUE_PORT}"
+
+
+@pytest.fixture
+def dataplane():
+    return "ipvs"
+
+
+@pytest.mark.parametrize(
+    ("method", "version", "fault"),
+    [
+        ("DR", 4, "silent"),
+        ("DR", 6, "hidden"),
+        ("TUN", 6, "silent"),
+        (GUE, 4, "hidden"),
+        ("TUN type gre", 4, "crash"),
+    ],
+)
+def test_a_server_is_ejected_although_its_answers_bypass_the_node(make_pool, method, version, fault):
+    pool = make_pool(method, version)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    failures = {each.answer for each in kill_under_traffic(pool, fault) if each.has_failed}
+    assert failures == (set() if fault == "silent" else {"ConnectionRefusedError"})
+
+
+@pytest.mark.parametrize(
+    ("method", "version", "is_master"), [("DR", 4, True), ("DR", 6, False), ("TUN", 4, False)]
+)
+def test_checks_find_what_would_fail_clients(make_pool, method, version, is_master):
+    pool = make_pool(method, version)
+    host, address = pool.hosts[1], f"{VIP[version]} dev lo"
+    pool.node.sysctl("net.ipv4.conf.all.rp_filter", 1)
+    if not is_master:
+        pool.node.ip(f"addr del {address}")
+    wall = "type filter hook input priority 0; ct state established accept; meta l4proto tcp drop"
+    pool.node.output(["nft", f"table inet wall {{ chain c {{ {wall}; }}; }}"])
+    lines = "check_via_service", "alpha", "delay_loop 0.3", "warmup 0"
+    pool.run(pool.text(*lines, check_port=PORT, check="connect_timeout 0.7\ndelay_before_retry 0.1"))
+    pool.wait_for_line("Adding service", 2)
+
+    def listen_at(own):
+        pool.fail(host, "hidden")
+        pool.listen(host, own)
+
+    faults = [
+        (lambda: host.ip(f"addr del {address}"), lambda: host.ip(f"addr add {address}")),
+        (lambda: listen_at(pool.address(host)), lambda: listen_at(VIP[version])),
+        (lambda: host.ip("link set tunl0 down"), lambda: host.ip("link set tunl0 up")),
+    ]
+    for number, (fail, mend) in enumerate(faults[: 2 + (method == "TUN")], 1):
+        fail()
+        pool.wait_for_line(f"Removing service [{pool.address(host)}]", number)
+        mend()
+        pool.wait_for_line("Adding service", 2 + number)
+    assert "check_not_via_service" not in pool.problems()
+    require_loadable(pool)

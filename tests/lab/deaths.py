@@ -1,0 +1,180 @@
+"""A pool whose second server dies under traffic, for each forwarding method."""
+
+import asyncio
+import contextlib
+import json
+import socket
+import struct
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.waiting import equal
+from lab.topology import VIP, Topology
+
+PORT, CHECK_PORT = 7000, 7001
+LOCAL = {4: "10.2.0.50", 6: "fd02::50"}
+OF_CLIENTS = f"ip saddr != 10.2.0.1 tcp dport {PORT} tcp flags syn"
+# The rule on the server for each fault. With "crash" and "hidden" it closes ports instead.
+RULES = {
+    "silent": "drop",
+    "rejects": f"tcp dport {PORT} tcp flags syn reject",
+    "bars clients": f"{OF_CLIENTS} reject with tcp reset",
+    "ignores clients": f"{OF_CLIENTS} drop",
+}
+
+
+class Result(NamedTuple):
+    """`answer` is the name of the server or of the error."""
+
+    began: float
+    took: float
+    answer: str
+
+    @property
+    def has_failed(self):
+        return not self.answer.startswith("rs")
+
+
+def set_rules(host, *rules, hook="prerouting"):
+    text = "\n".join((f"type filter hook {hook} priority 0", *rules))
+    table = f"table inet own\ndelete table inet own\ntable inet own {{\nchain c {{\n{text}\n}}\n}}\n"
+    host.output(["nft", "-f", "-"], stdin=table)
+
+
+class Named(asyncio.Protocol):
+    def __init__(self, name, transports):
+        self.name, self.transports = name, transports
+
+    def connection_made(self, transport):
+        self.transport = transport
+        self.transports.add(transport)
+
+    def connection_lost(self, error):
+        self.transports.discard(self.transport)
+
+    def data_received(self, data):
+        self.transport.write(self.name.encode())
+
+
+class Pool:
+    def __init__(self, directory, dataplane, method="NAT", version=4, servers=2):
+        self.method, self.version = method, version
+        self.topology = Topology(servers=servers, method=method.replace("FNAT", "NAT"))
+        self.client, self.node, self.hosts = self.topology.client, self.topology.node, self.topology.hosts
+        self.client.sysctl("net.ipv6.conf.eth0.accept_redirects", 0)
+        self.client.ip("route add local 10.1.0.128/25 dev lo")
+        self.node.ip(f"addr add {LOCAL[4]}/32 dev eth0", f"addr add {LOCAL[6]}/128 dev eth0 preferred_lft 0")
+        options = ("-G", "--dataplane", dataplane, "--state-directory", str(directory / "state"))
+        self.daemon = KeepalivePy(self.node, directory, options=options)
+        self._listeners, self._transports = {}, {host: set() for host in self.hosts}
+        for host in self.hosts:
+            self.listen(host)
+
+    def text(self, *lines, head="", port=PORT, check_port=CHECK_PORT, check="connect_timeout 2"):
+        is_fullnat = self.method == "FNAT"
+        check = f"TCP_CHECK {{\nconnect_port {check_port}\n{check}\n}}"
+        servers = [f"real_server {self.address(host)} {port} {{\n{check}\n}}" for host in self.hosts]
+        return "\n".join([
+            f"local_address_group own {{\n{LOCAL[self.version]}\n}}" * is_fullnat,
+            f"virtual_server {head or f'{VIP[self.version]} {PORT}'} {{",
+            "protocol TCP" * ("fwmark" not in head),
+            "delay_loop 5", "lvs_sched rr", f"lvs_method {self.method}", "laddr_group_name own" * is_fullnat,
+            *lines, *servers, "}\n",
+        ])  # fmt: skip
+
+    def address(self, host):
+        return self.topology.address(self.hosts.index(host) + 1, self.version)
+
+    def run(self, text):
+        self.daemon.config.write_text(text)
+        self.daemon.start_and_wait() if self.daemon.child is None else self.daemon.reload_and_wait()
+
+    def ctl(self, *words):
+        program = str(Path(self.daemon.program).with_name("keepalive-ctl"))
+        return self.node.output(["env", f"KEEPALIVE_CONTROL={self.daemon.control}", program, *words])
+
+    def problems(self):
+        return {each["kind"]: json.dumps(each) for each in self.daemon.status()["problems"]}
+
+    def logged(self, words):
+        return sum(words in line for line in self.daemon.lines())
+
+    def wait_for_line(self, words, count=1):
+        equal(lambda: self.logged(words), count, within=40, what=self.daemon.tail)
+
+    def listen(self, host, address=None):
+        for port in (PORT, CHECK_PORT):
+            if (host, port) not in self._listeners:
+                start = host.loop.create_server(
+                    lambda: Named(host.name, self._transports[host]), address, port, backlog=4096
+                )
+                self._listeners[host, port] = host.run(start)
+
+    def fail(self, host, fault):
+        """Return when the fault is in force."""
+        if fault in RULES:
+            set_rules(host, RULES[fault])
+        for port in {"crash": (PORT, CHECK_PORT), "hidden": (PORT,)}.get(fault, ()):
+            host.call(self._listeners.pop((host, port)).close)
+        return time.monotonic()
+
+    def recover(self, host):
+        self.listen(host)
+        set_rules(host)
+
+    def connect(self):
+        return self.client.call(socket.create_connection, (VIP[self.version], PORT), 20)
+
+    def ask(self, **options):
+        return self.client.run(self.request(**options)).answer
+
+    async def request(self, timeout=30, source="", port=PORT):
+        loop, began, took = self.client.loop, time.monotonic(), timeout
+        with socket.socket(socket.AF_INET if self.version == 4 else socket.AF_INET6) as client:
+            client.setblocking(False)
+            try:
+                if source:
+                    client.bind((source, 0))
+                async with asyncio.timeout(timeout):
+                    await loop.sock_connect(client, (VIP[self.version], port))
+                    took = time.monotonic() - began
+                    client.send(b"?")
+                    return Result(began, took, (await loop.sock_recv(client, 99)).decode())
+            except OSError as error:
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                return Result(began, took, type(error).__name__)
+
+    @contextlib.contextmanager
+    def traffic(self, rate, **options):
+        """Begin connections at this rate, for two minutes at most. The list fills with their results."""
+        results, stop = [], asyncio.Event()
+
+        async def send():
+            began = time.monotonic()
+            async with asyncio.TaskGroup() as group:
+                for number in range(1, 120 * rate):
+                    task = group.create_task(self.request(**options))
+                    task.add_done_callback(lambda done: results.append(done.result()))
+                    await asyncio.sleep(began + number / rate - time.monotonic())
+                    if stop.is_set():
+                        break
+
+        sending = asyncio.run_coroutine_threadsafe(send(), self.client.loop)
+        try:
+            yield results
+        finally:
+            self.client.call(stop.set)
+            sending.result(120)
+
+    def close(self):
+        if self.daemon.child is not None and self.daemon.exit_status() is None:
+            self.daemon.stop()
+        for (host, _), listener in self._listeners.items():
+            host.call(listener.close)
+        for host, transports in self._transports.items():
+            for transport in list(transports):
+                host.call(transport.abort)
+        self.topology.close()
+        assert self.daemon.child is None or not self.logged("Traceback"), self.daemon.tail()

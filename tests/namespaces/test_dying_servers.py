@@ -1,0 +1,122 @@
+"""What clients get when a server dies, with nftables. KEEPALIVE_HISTORIES sets the number of noisy ones."""
+
+import os
+import random
+import signal
+import socket
+import time
+from ipaddress import ip_address
+
+import pytest
+from lab import firewall
+from lab.death_cases import *  # noqa: F403
+from lab.death_cases import NO_CHECKS, kill_under_traffic, wait_for
+from lab.deaths import PORT, set_rules
+from lab.topology import VIP
+
+from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.net import Endpoint
+from keepalive_py.wire import probes, tcp
+
+
+@pytest.fixture
+def dataplane():
+    return "nftables"
+
+
+def resets_at_client(pool):
+    """Try once, and return the answer and how often the client had to repeat its SYN."""
+
+    def repeated():
+        names, values = (line.split() for line in pool.client.proc_net("netstat").splitlines()[:2])
+        return int(values[names.index("TCPSynRetrans")])
+
+    before = repeated()
+    return pool.ask(), repeated() - before
+
+
+@pytest.mark.parametrize("fault", ["bars clients", "ignores clients"])
+def test_a_server_that_answers_only_the_node_is_ejected_and_tried_again(make_pool, fault):
+    pool = make_pool()
+    pool.run(pool.text("redispatch"))
+    with pool.traffic(20) as results:
+        wait_for(results, 6)
+        pool.fail(pool.hosts[1], fault)
+        pool.wait_for_line("for 10 s")
+        assert "its clients fail" in pool.ctl("why", "10.2.0.12")
+    assert (pool.logged("Ejecting"), pool.logged("Readmitting")) == (2, 1)
+    assert [each for each in results if each.has_failed] == []
+
+
+@pytest.mark.parametrize("block", ["toa {\ninsert {\n}\n}\n", "flowtable {\n}\n"])
+def test_redispatch_works_beside_other_features_and_after_a_flush(make_pool, block):
+    pool = make_pool("FNAT")
+    pool.run(block + pool.text("redispatch", "check_via_service", NO_CHECKS))
+    tables = firewall.tables(pool.node)
+    firewall.flush_ruleset(pool.node)
+    equal(lambda: firewall.tables(pool.node), tables, within=20, what="the rules")
+    assert [each for each in kill_under_traffic(pool, "silent") if each.has_failed] == []
+
+
+def test_a_single_client_outlives_a_restart_of_each_server_in_turn(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    for number, (victim, other) in enumerate((pool.hosts, pool.hosts[::-1]), 1):
+        eventually(lambda victim=victim: pool.ask() == victim.name, within=30, what="the server")
+        pool.fail(victim, "crash")
+        assert [pool.ask(), pool.ask()] == [other.name] * 2
+        pool.wait_for_line("Ejecting", number)
+        pool.recover(victim)
+        listing = ["nft", "list set inet keepalive_py_clients released_nat4"]
+        eventually(lambda: "elements" not in pool.node.output(listing), within=20, what="its recovery")  # noqa: B023
+
+
+def test_the_last_server_refuses_at_once(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    pool.fail(pool.hosts[0], "crash")
+    assert [pool.ask(), pool.ask()] == ["rs2"] * 2
+    pool.fail(pool.hosts[1], "crash")
+    assert resets_at_client(pool) == ("ConnectionRefusedError", 0)
+    eventually(lambda: "clients_fail" in pool.problems(), within=20, what="the problem")
+    assert pool.logged("Ejecting") == 1
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])
+def test_nothing_is_held_back_without_a_running_daemon(make_pool, end):
+    pool = make_pool()
+    pool.run(pool.text("redispatch"))
+    os.kill(pool.daemon.child.pid, end)
+    pool.fail(pool.hosts[0], "crash")
+    listing = ["nft", "list set inet keepalive_py_clients running"]
+    eventually(lambda: "elements" not in pool.node.output(listing), within=20, what="the heartbeat's end")
+    answers = {resets_at_client(pool) for _ in range(2)}
+    pool.daemon.kill()
+    assert answers == {("ConnectionRefusedError", 0), ("rs2", 0)}
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("KEEPALIVE_HISTORIES", 3))))
+def test_loss_and_ill_behaved_clients_eject_no_healthy_server(make_pool, seed):
+    chance = random.Random(seed)
+    pool = make_pool(chance.choice(("NAT", "FNAT")), servers=chance.choice((2, 3)))
+    pool.run(pool.text("redispatch", ("lvs_sched sh", "persistence_timeout 300", "lvs_sched rr")[seed % 3]))
+    for host in pool.hosts:
+        loss = f"tcp dport {PORT} numgen random mod 100 < {chance.choice((1, 10, 30))} drop"
+        set_rules(host, loss, "ip saddr 10.1.0.200 reject with tcp reset", "ip saddr 10.66.0.0/16 drop")
+    rate, target = chance.choice((1, 5, 50)), Endpoint(ip_address(VIP[4]), PORT)
+    with (
+        pool.client.call(socket.socket, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as raw,
+        pool.traffic(rate, timeout=2) as results,
+        pool.traffic(20, timeout=0.5, source="10.1.0.200"),
+    ):
+        for step in range(400):
+            # A source that servers drop, one that never answers, and a scanner whose kernel resets.
+            source = Endpoint(
+                ip_address(chance.choice(("10.66.0.1", "10.1.0.99", "10.1.0.201"))), 2000 + step
+            )
+            raw.sendto(probes.segment(source, target, chance.getrandbits(32), tcp.SYN), (VIP[4], 0))
+            if step in (150, 250):  # this node hears no server for a second
+                set_rules(pool.node, *["ip saddr 10.2.0.8/29 drop"] * (step == 150))
+            time.sleep(0.01)
+    assert not all(each.has_failed for each in results)
+    assert not pool.logged("Ejecting"), pool.daemon.tail()
