@@ -79,6 +79,8 @@ class Gateway:
 
     async def renew_certificates(self) -> None:
         """Connect anew if the files have changed. Files that cannot be used replace nothing."""
+        if self._session is None:
+            return
         what, remedy = "keeping the previous certificates", "correct the files"
         await self._renewal.keep(self._renew, Problem("certificate_not_renewed", what, "cluster", "", remedy))
 

@@ -51,7 +51,7 @@ class KeptFifo:
             self.fifo.write(line)
         except FifoError as error:
             self.lost += 1
-            self._report("fifo_full", "lines are lost", str(error), "start the program that reads it")
+            self._fail("fifo_full", "lines are lost", str(error), "start the program that reads it")
         self._repair_later()
 
     def _repair_later(self) -> None:
@@ -67,7 +67,7 @@ class KeptFifo:
             self.fifo = self.fifo or self._open_fifo()
         except FifoError as error:
             remedy = f"create the directory of {self._path}, or correct the path or the user"
-            self._report("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
+            self._fail("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
             return
         self._condition.clear(kind="fifo_unusable")
         is_read = not self.fifo.has_unread()
@@ -107,9 +107,9 @@ class KeptFifo:
 
     def _report_reader(self, text: str) -> None:
         remedy = "mend the script; the daemon starts it again"
-        self._report("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
+        self._fail("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
 
-    def _report(self, kind: str, what: str, text: str, remedy: str) -> None:
+    def _fail(self, kind: str, what: str, text: str, remedy: str) -> None:
         self._condition.report(Problem(kind, what, self._path, text, remedy), text)
         self._condition.retry(self.repair)
 
