@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 from functools import cache, partial
 from typing import Any, Protocol
 
+from keepalive_py.config.blocks.access_lists import LIST_FIELDS, unattached_lists, with_earlier_lists
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.global_defs import TOP_LEVEL_GLOBALS, GlobalDefs
 from keepalive_py.config.blocks.real_server import RealServer
@@ -258,7 +259,10 @@ def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
                 server.values.setdefault(name, []).extend(_moved_backups(side, server))
         elif name in own:
             for server in servers:
-                server.values[name] = side.values[name]
+                value = side.values[name]
+                server.values[name] = (
+                    with_earlier_lists(name, value, server) if name in LIST_FIELDS else value
+                )
                 server.written[name] = side.written[name]
         elif name == "forwarding" and side.values[name] is Forwarding.FNAT:
             for server in servers:
@@ -316,6 +320,7 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     config: Config = build_block(top)
     _warn_about_scripts(top, config, reading.known_next)
     _check_sync_groups(top, config)
+    top.diagnostics.extend(unattached_lists(config.virtual_servers, config.allow_lists, config.deny_lists))
     top.diagnostics.extend(check_table_size(config))
     for diagnostic in check_vrrp(config):
         top.diagnostics.add(diagnostic)

@@ -4,8 +4,9 @@ import socket
 import struct
 
 import pytest
+from lab import firewall
 from lab.access_cases import *  # noqa: F403
-from lab.access_cases import ALLOW, NUMBERS, attempt, checks_every_packet, group, settle
+from lab.access_cases import ALLOW, NUMBERS, attempt, checks_every_packet, expect, group, settle
 from lab.chain import VIP, Chain, service
 
 from keepalive_py.kernel.codecs.nft_expressions import ACK
@@ -45,3 +46,17 @@ def test_sloppy_tcp_takes_over_no_connection_of_a_barred_client(chain):
             raw.bind((client, 0))
             raw.sendto(struct.pack(">HHIIBBHI", 5000, 80, 1, 1, 5 << 4, ACK, 1000, 0), (VIP[4], 0))
     assert eventually(lambda: scheduled(chain), within=20, what="a connection") == {clients[-1]}
+
+
+def test_a_service_that_nobody_removes_stays_closed(chain):
+    """Without a state directory the next start takes it for another program's."""
+    chain.add_clients(4, NUMBERS)
+    chain.daemon.options = ("-G", "--dont-release-ipvs")
+    chain.run(group("allow", "10.1.0.16"), service(4, 80, ALLOW, method="NAT"))
+    chain.daemon.stop()
+    chain.run(service(4, 81, method="NAT"))
+    expect(chain, (), VIP[4])
+    assert f"{VIP[4]}:80" in chain.problems()["access_list_left"]
+    chain.node.output(["ipvsadm", "-D", "-t", f"{VIP[4]}:80"])
+    chain.run(service(4, 81, method="NAT"))
+    assert firewall.tables(chain.node) == set()  # as with keepalived

@@ -204,6 +204,14 @@ def test_a_barred_client_never_gets_a_connection(chain):
     assert firewall.tables(chain.node) == set()
 
 
+def test_several_lists_of_a_service_all_count(chain):
+    chain.add_clients(4, NUMBERS)
+    first = group("allow", "10.1.0.16-19") + group("deny", "10.1.0.24")
+    second = (group("allow", "10.1.0.24-27") + group("deny", "10.1.0.16")).replace(" {", "2 {")
+    chain.run(first, second, service(4, 80, f"{ALLOW} good2", DENY, f"{DENY}2"))
+    expect(chain, (17, 18, 19, 25, 26, 27), VIP[4])
+
+
 def test_a_service_with_a_faulty_list_is_not_served(chain):
     chain.add_clients(4, NUMBERS)
     chain.run(group("deny", "ipset:bots"), service(4, 80, DENY), service(4, 81), service(4, 82, ALLOW))

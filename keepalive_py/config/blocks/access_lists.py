@@ -5,18 +5,22 @@ They come from the keepalived of DPVS. As there, the deny list wins, and a list 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from keepalive_py.config.blocks.virtual_server_group import read_range
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import Lines, Report, Word
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, only_word, words_of
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import AddressRange, parse_address
 
 ALLOW, DENY = "allow_address_group", "deny_address_group"
 NOT_SERVED: Final = "a virtual server whose list cannot be installed is not served"
+UNREAD: Final = "not-read-whole"
+LIST_FIELDS: Final = {"allow_list": ALLOW, "deny_list": DENY}  # of a virtual server
 EVERYBODY: Final = {
     "0.0.0.0/0": AddressRange(parse_address("0.0.0.0"), parse_address("255.255.255.255")),
     "::/0": AddressRange(parse_address("::"), parse_address("ffff:" * 7 + "ffff")),
@@ -25,10 +29,13 @@ EVERYBODY: Final = {
 
 @dataclass(frozen=True, slots=True)
 class AccessList:
-    """A line that cannot be read stays as its text: without it a list would admit other clients."""
+    """A line that cannot be read stays as its text: without it a list would admit other clients. Lines
+    that never reached the list leave the entry UNREAD, and their cause in `loss`."""
 
     name: str
     entries: tuple[AddressRange | str, ...]
+    loss: str = field(default="", compare=False)
+    where: Span | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +62,33 @@ def _made(head: str, entries: list[Any], report: Report) -> AccessList:
     return AccessList(head, tuple(entries))
 
 
-CLIENT_LINES: Final = Lines(ClientLine(), _made, head=Word(alone=True), keyed=True)
+def _checked(found: AccessList, draft: Draft, loss: str, has_empty_include: bool) -> AccessList:
+    if has_empty_include and not found.entries and draft.title.startswith(ALLOW):  # it would admit everybody
+        loss = loss or "its `include` matches no file"
+    if loss:
+        draft.report("incomplete-list", f"{draft.title} was not read whole: {loss}", NOT_SERVED)
+        found = replace(found, entries=(*found.entries, UNREAD), loss=loss)
+    return replace(found, where=found.where or draft.where)
+
+
+CLIENT_LINES: Final = Lines(ClientLine(), _made, head=Word(alone=True), keyed=True, checked=_checked)
+
+
+@dataclass(frozen=True, slots=True)
+class ListNames(Kind):
+    name: str = "names"
+
+    def parse(self, line: LogicalLine) -> tuple[str, ...]:
+        only_word(line, "the name of a list")
+        return tuple(line.texts[1:])
+
+    def write(self, value: tuple[str, ...]) -> str:
+        return words_of(*value)
+
+
+def with_earlier_lists(into: str, names: tuple[str, ...], draft: Draft) -> tuple[str, ...]:
+    """A further line adds its lists."""
+    return tuple(dict.fromkeys((*draft.values.get(into, ()), *names)))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,28 +97,54 @@ class AccessKeywords:
 
     __slots__ = ()
 
-    allow_list: str | None = keyword(
+    allow_list: tuple[str, ...] | None = keyword(
         "waddr_group_name",
-        Word(),
+        ListNames(),
+        check=partial(with_earlier_lists, "allow_list"),
         default=None,
         aliases=("whtlst_group_name",),
         since="ours",
-        doc="allow_address_group with the only clients that are served.",
+        doc="allow_address_groups with the only clients that are served. Further lines add more.",
     )
-    deny_list: str | None = keyword(
+    deny_list: tuple[str, ...] | None = keyword(
         "daddr_group_name",
-        Word(),
+        ListNames(),
+        check=partial(with_earlier_lists, "deny_list"),
         default=None,
         aliases=("blklst_group_name",),
         since="ours",
-        doc="deny_address_group with clients that are not served, even if they are allowed.",
+        doc="deny_address_groups with clients that are not served, even if allowed. Further lines add more.",
+    )
+    bypass_input_filter: bool = keyword(
+        "bypass_input_filter",
+        Flag(),
+        default=False,
+        since="ours",
+        doc="Accept that the nftables dataplane serves clients whom the host's `input` filters bar.",
     )
 
 
 def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Collection[str]) -> None:
     """`allow_lists` tells by name whether a list has lines."""
-    for field, block, known in (("allow_list", ALLOW, allow_lists), ("deny_list", DENY, deny_lists)):
-        if (name := draft.values.get(field)) is not None and name not in known:
-            draft.report("unknown-group", f"there is no {block} {name}", NOT_SERVED, field=field)
-    if not allow_lists.get(name := draft.values.get("allow_list", ""), True):
+    for into, known in (("allow_list", allow_lists), ("deny_list", deny_lists)):
+        for name in draft.values.get(into, ()):
+            if name not in known:
+                draft.report(
+                    "unknown-group", f"there is no {LIST_FIELDS[into]} {name}", NOT_SERVED, field=into
+                )
+    names = draft.values.get("allow_list", ())
+    for name in () if any(allow_lists.get(name, True) for name in names) else names:
         draft.warn("empty-allow-list", f"{ALLOW} {name} has no lines: it bars nobody", field="allow_list")
+
+
+def unattached_lists(
+    services: Collection[AccessKeywords], allow: Mapping[str, AccessList], deny: Mapping[str, AccessList]
+) -> Iterator[Diagnostic]:
+    for block, word, lists, attached in (
+        (ALLOW, "waddr_group_name", allow, {name for vs in services for name in vs.allow_list or ()}),
+        (DENY, "daddr_group_name", deny, {name for vs in services for name in vs.deny_list or ()}),
+    ):
+        for name in sorted(lists.keys() - attached):
+            summary = f"no virtual server has {block} {name}: it bars nobody"
+            notes = (f"add `{word} {name}` to a virtual_server, or remove the list",)
+            yield Diagnostic(Severity.WARNING, "unattached-list", summary, lists[name].where, notes=notes)

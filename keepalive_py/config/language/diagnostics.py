@@ -123,12 +123,15 @@ class Diagnostics:
 
     kept: list[Diagnostic] = field(default_factory=list)
     count: int = 0  # with those that are not kept
+    last: Diagnostic | None = None  # that is more than a note
+    empty_includes: int = 0  # wildcards without a match, which is no problem by itself
     _seen: dict[tuple[str, str], int] = field(default_factory=dict)
     _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
     _omitted: dict[tuple[str, str], dict[str, Diagnostic]] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
         self.count += 1
+        self.last = self.last if diagnostic.severity is Severity.NOTE else diagnostic
         key = (diagnostic.subject.file if diagnostic.subject else "", diagnostic.code)
         self._seen[key] = self._seen.get(key, 0) + 1
         if self._seen[key] <= MAX_OF_A_KIND:

@@ -13,6 +13,7 @@ from keepalive_py.config.known_blocks import BlockFinder, KnownBlock
 from keepalive_py.config.language.block_lines import BlockLines
 from keepalive_py.config.language.diagnostics import Diagnostics
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.lost_lines import LostLines
 from keepalive_py.config.language.parser_diagnostics import ParserDiagnostics
 from keepalive_py.config.repeated_servers import RepeatedServers
 from keepalive_py.config.schema.declarations import (
@@ -149,10 +150,16 @@ class Parser:
         head = self._head(line, keyword, kind, parent)
         if head is UNSET:
             return
+        losses = LostLines(self.lines, self.diagnostics)
         draft = self._open_lines(line, parent, head)
         entries = list(self._entries(kind, keyword, draft))
         self.lines.open.pop()
         value = kind.made(head, entries, partial(draft.report))
+        if kind.checked is not None:
+            has_empty_include, known = losses.has_empty_include(), parent.values.get(keyword.into, {})
+            value = kind.checked(value, draft, losses.cause(draft, kind.entry), has_empty_include)
+            if head in known:
+                known[head] = kind.checked(known[head], draft, "a second block has its name", False)
         if value is not None:
             self._store(line, keyword, value, parent)
 

@@ -70,6 +70,7 @@ class ConfigFiles:
             return
         self.watched.extend(resolution.watched)
         missing = resolution.missing
+        self._diagnostics.empty_includes += missing is Missing.WILDCARD
         counts = missing is not None and bool(checks & missing.value)
         if missing is not None and (counts or missing is not Missing.WILDCARD):
             self._diagnostics.add(

@@ -638,13 +638,16 @@ class Block(Kind):
 @dataclass(frozen=True, slots=True)
 class Lines(Kind):
     """A block of lines without keywords. `entry` reads each line, `made` builds the value from head and
-    entries, or returns None to drop the block. `keyed` as in Block."""
+    entries, or returns None to drop the block. `keyed` as in Block. `checked` is for a block that must not
+    lose a line. It gets the value, the draft, why lines may be lost or "", and whether an `include` has
+    matched no file, and returns the value to keep."""
 
     entry: Kind
     made: Callable[[Any, list[Any], Report], Any]
     head: Kind | None = None
     keyed: bool = False
     name: str = "block of lines"
+    checked: Callable[[Any, Any, str, bool], Any] | None = None
 
 
 class Ignored(Kind):

@@ -13,13 +13,13 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.access_lists import AccessList
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.access.policy import OPEN, Policy
+from keepalive_py.dataplane.access.policy import OPEN, Policy, joined, spans
 from keepalive_py.dataplane.session_rules import syn_proxy
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
@@ -84,13 +84,16 @@ class ClientSets:
 
     def barring(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
         """Return a test of a packed address, with the result of the policy's rules."""
-        is_denied = _member_test(
-            Objects() if policy.deny is None else self.of(policy.deny, family, allows=False)
-        )
-        if policy.allow is None:
-            return (lambda client: True) if policy.fault else is_denied
-        is_allowed = _member_test(self.of(policy.allow, family, allows=True))
-        return lambda client: is_denied(client) or not is_allowed(client)
+        if policy.fault:
+            return lambda client: True
+        denying = [_member_test(self.of(name, family, allows=False)) for name in policy.deny]
+        allowing = [_member_test(self.of(name, family, allows=True)) for name in policy.allow]
+
+        def is_barred(client: bytes) -> bool:
+            is_allowed = not allowing or any(has(client) for has in allowing)
+            return not is_allowed or any(has(client) for has in denying)
+
+        return is_barred
 
 
 def _member_test(sets: Objects) -> Callable[[bytes], bool]:
@@ -101,14 +104,11 @@ def _member_test(sets: Objects) -> Callable[[bytes], bool]:
 
 def _client_sets(found: AccessList, family: Family) -> Objects:
     size, version = LENGTH[family], int(DIGIT[family])
-    spans = [
-        (int(each.first), int(each.last))
-        for each in found.entries
-        if not isinstance(each, str) and each.first.version == version
-    ]
-    single: Elements = {first.to_bytes(size): MEMBER for first, last in sorted(spans) if first == last}
+    lines = sorted(spans(found, family))
+    single: Elements = {first.to_bytes(size): MEMBER for first, end in lines if end - first == 1}
     bounds: Elements = {}
-    for first, end in _joined((first, last + 1) for first, last in spans if first != last):
+    # The kernel refuses intervals that overlap.
+    for first, end in joined((first, end) for first, end in lines if end - first > 1):
         bounds[first.to_bytes(size)] = MEMBER
         if end < 1 << 8 * size:
             bounds[end.to_bytes(size)] = objects.INTERVAL_END
@@ -120,17 +120,6 @@ def _client_sets(found: AccessList, family: Family) -> Objects:
             built.sets[name] = Set((rule.SOURCE[family],), flags=flags, capacity=0 if flags else len(single))
             built.elements[name] = elements
     return built
-
-
-def _joined(spans: Iterable[tuple[int, int]]) -> list[list[int]]:
-    """The kernel refuses intervals that overlap."""
-    joined: list[list[int]] = []
-    for first, end in sorted(spans):
-        if joined and first <= joined[-1][1]:
-            joined[-1][1] = max(joined[-1][1], end)
-        else:
-            joined.append([first, end])
-    return joined
 
 
 def _digest(content: bytes) -> str:
@@ -198,8 +187,8 @@ def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
 def _checks(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> Iterator[bytes]:
     """Yield the rules for a policy, and add their sets."""
     refuse = rule.jump(f"refuse_{kind.name}")
-    for name, verdict in ((policy.deny, refuse), (policy.allow, rule.ACCEPT)):
-        if name is not None:
+    for names, verdict in ((policy.deny, refuse), (policy.allow, rule.ACCEPT)):
+        for name in names:
             sets = clients.of(name, kind.family, allows=verdict is rule.ACCEPT)
             built.sets.update(sets.sets)
             built.elements.update(sets.elements)
@@ -207,4 +196,4 @@ def _checks(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> 
                 yield (
                     rule.only(kind.family) + rule.load(rule.SOURCE[kind.family]) + rule.is_in(each) + verdict
                 )
-    yield refuse if policy.fault or policy.allow is not None else rule.ACCEPT
+    yield refuse if policy.fault or policy.allow else rule.ACCEPT

@@ -4,7 +4,12 @@ import json
 
 import pytest
 
+from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl
+from keepalive_py.config.build import load
+from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.dataplane.access.policy import Policies, Policy
+from keepalive_py.sources.files import FileSystem
 
 SERVICE = "virtual_server 192.0.2.1 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n"
 SERVICE += "%s\nreal_server 10.0.0.1 80 {\n}\n}\n"
@@ -55,3 +60,84 @@ def test_an_empty_allow_list_is_a_warning(tmp_path, capsys):
         tmp_path, capsys, "check", "allow_address_group a {\n}\n" + SERVICE % "waddr_group_name a"
     )
     assert "it bars nobody" in "".join(printed)
+
+
+def policy(tmp_path, text):
+    """Return the policy of the one service, and the codes of the diagnostics."""
+    (tmp_path / "file").write_bytes(text.encode())
+    loaded = load(str(tmp_path / "file"), FileSystem(), ReadOptions(), REGISTRY)
+    (found,) = Policies(loaded.config).by_service(in_ipvs=True).values()
+    return found, {each.code for each in loaded.diagnostics}
+
+
+LOSSES = {
+    "missing": ("include nothing\n}", b""),
+    "no directory": ("include nowhere/*\n}", b""),
+    "a directory": ("include .\n}", b""),
+    "loop": ("include part\n}", b"include part\n"),
+    "UTF-16": ("include part\n}", "10.9.0.0/24\n".encode("utf-16")),
+    "byte order mark": ("include part\n}", "10.9.0.0/24\n".encode("utf-8-sig")),
+    "CR": ("include part\n}", b"# offices\r10.9.0.0/24\r"),
+    "CR in the block": ("# offices\r10.9.0.0/24\n}", b""),
+    "NUL": ("include part\n}", b"10.9.0.1\0\n"),
+    "long line": ("10.9.0.0/24 " * 100 + "\n}", b""),
+    "quote": ('"10.9.0.1\n}', b""),
+    "sequence": ("~SEQ(n, 1, x) 10.9.0.$n\n}", b""),
+    "undefined": ("${OFFICE}\n}", b""),
+    "early end": ("include part\n}", b"}\n10.9.0.1\n"),
+    "no end": ("", b""),
+    "twice": ("}\nKIND_address_group a {\n10.9.0.1\n}", b""),
+}
+
+
+@pytest.mark.parametrize(("kind", "word"), [("allow", "waddr"), ("deny", "daddr")])
+@pytest.mark.parametrize("first", ["", "10.8.0.1"])
+@pytest.mark.parametrize("loss", LOSSES)
+def test_a_list_that_was_not_read_whole_closes_its_service(tmp_path, capsys, kind, word, first, loss):
+    rest, part = LOSSES[loss]
+    (tmp_path / "part").write_bytes(part)
+    text = SERVICE % f"{word}_group_name a" + f"KIND_address_group a {{\n{first}\n{rest}\n".replace(
+        "KIND", kind
+    )
+    assert f"{kind}_address_group a" in policy(tmp_path, text)[0].fault
+    assert run(tmp_path, capsys, "check", text)[0] != 0
+
+
+def test_a_wildcard_without_a_match_never_admits_everybody(tmp_path):
+    lists = "allow_address_group a {\n%s\ninclude *.list\n}\ndeny_address_group a {\ninclude *.list\n}\n"
+    service = SERVICE % "waddr_group_name a\ndaddr_group_name a"
+    assert "matches no file" in policy(tmp_path, lists % "" + service)[0].fault
+    assert policy(tmp_path, lists % "10.0.0.1" + service)[0] == Policy(allow=("a",))
+
+
+def test_mistakes_beside_a_list_leave_it_whole(tmp_path):
+    mistakes = "include nothing\n# a\rb\n"
+    text = f"{mistakes}deny_address_group a {{\n10.0.0.1\n}}\n{mistakes}" + SERVICE % "daddr_group_name a"
+    assert policy(tmp_path, text)[0] == Policy(deny=("a",))
+
+
+TWO = "deny_address_group a {\n10.0.0.1\n}\ndeny_address_group b {\n10.0.0.2\n}\n"
+
+
+@pytest.mark.parametrize(
+    ("main", "side"),
+    [
+        (SERVICE % "daddr_group_name a b", ""),
+        (SERVICE % "daddr_group_name a\nblklst_group_name b a", ""),
+        (SERVICE % "daddr_group_name a" + SERVICE % "daddr_group_name b", ""),
+        (SERVICE % "daddr_group_name a", "virtual_server 192.0.2.1 80 {\ndaddr_group_name b\n}\n"),
+    ],
+    ids=["one line", "two lines", "two virtual servers", "side file"],
+)
+def test_all_lists_of_a_service_count(tmp_path, main, side):
+    (tmp_path / "keepalive_py.conf").write_text(side)
+    found, codes = policy(tmp_path, TWO + main)
+    assert found == Policy(deny=("a", "b"))
+    assert "unattached-list" not in codes
+
+
+def test_a_list_that_is_attached_nowhere_is_a_warning(tmp_path, capsys):
+    status, *printed = run(tmp_path, capsys, "check", TWO + SERVICE % "daddr_group_name a")
+    assert status == 0
+    assert "no virtual server has deny_address_group b" in "".join(printed)
+    assert "file:4" in "".join(printed)

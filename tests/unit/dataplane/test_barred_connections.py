@@ -15,7 +15,7 @@ from keepalive_py.net import AddressRange, Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 TIMEOUT = 900
-DENYING = Policy(deny="bad")
+DENYING = Policy(deny=("bad",))
 
 
 def client_sets(allowed, denied):
@@ -37,7 +37,7 @@ def test_a_client_is_barred_as_the_lines_say(last):
     for _ in range(50):
         allowed, denied = drawn(), drawn()
         sets = client_sets(allowed, denied)
-        for policy in (OPEN, CLOSED, DENYING, Policy(allow="good"), Policy("good", "bad")):
+        for policy in (OPEN, CLOSED, DENYING, Policy(allow=("good",)), Policy(("good",), ("bad",))):
             is_barred = sets.barring(policy, family)
             for client in clients:
                 is_denied = policy.deny and any(client in each for each in denied)

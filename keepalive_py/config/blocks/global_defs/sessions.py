@@ -27,7 +27,14 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Do without the owned table that carries FULLNAT and nftables' NAT through `nft flush ruleset`.",
+        doc="Do without the owned tables that carry connections and lists through `nft flush ruleset`.",
+    )
+    bypass_input_filter: bool = keyword(
+        "bypass_input_filter",
+        Flag(),
+        default=False,
+        since="ours",
+        doc="Accept for all services that the nftables dataplane serves clients whom `input` filters bar.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",
