@@ -1,7 +1,7 @@
 """What the rules of nf_tables do with a packet of which only a part is known. Pure.
 
 A rule whose match depends on something unknown, such as the client's address or a rate, is followed both
-ways. A packet counts as dropped only if every way drops it.
+ways. A packet counts as dropped only if every way drops it, and as admitted only if none does.
 
 Standard: linux/netfilter/nf_tables.h.
 """
@@ -9,9 +9,11 @@ Standard: linux/netfilter/nf_tables.h.
 from __future__ import annotations
 
 import enum
+import math
 import operator
 import sys
 import typing
+from bisect import bisect, bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -33,6 +35,23 @@ DIVERTING: Final = frozenset(
     ("nat", "masq", "redir", "queue", "synproxy", "tproxy", "fwd", "objref", "target")
 )
 REGISTER_BYTES: Final = 64
+UNKNOWN: Final = Verdict(ACCEPT, "?")  # the packet may pass, and it may not
+RTN_LOCAL: Final = 2
+TO_LOCAL: Final = 1 << RTN_LOCAL  # a `target_type`
+TYPE_OF_TARGET: Final = (3, 2)  # NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_DADDR
+OBJECT_COUNTER: Final = 1  # NFT_OBJECT_COUNTER
+
+
+class _SourceByte(int):
+    """A byte of the source address in a register: its place there, and the bits that masks have left."""
+
+    place: int
+    bits: int
+
+    def __new__(cls, value: int, place: int, bits: int = 0xFF) -> _SourceByte:
+        byte = super().__new__(cls, value & bits)
+        byte.place, byte.bits = place, bits
+        return byte
 
 
 class Hook(enum.IntEnum):
@@ -63,6 +82,8 @@ class Packet:
     target_port: int = 0
     tcp_flags: int | None = None
     state: int | None = None
+    status: int | None = None  # of its connection
+    target_type: int | None = None  # the bit of the type of its route
     incoming: tuple[int, str] | None = None
     outgoing: tuple[int, str] | None = None
 
@@ -78,6 +99,8 @@ class Packet:
         header: Bytes = [None] * REGISTER_BYTES
         for offset, value in known:
             header[offset : offset + len(value)] = value
+        for place, byte in enumerate(self.source.packed) if base == 1 and self.source else ():
+            header[source + place] = _SourceByte(byte, place)
         return header
 
     def meta(self, key: int) -> bytes | None:
@@ -100,18 +123,57 @@ class Drop(NamedTuple):
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
     """Return what certainly drops a packet at a hook, of the chains with a priority below `before`."""
-    for base in chains_at(ruleset, hook, packet):
-        if base.priority < before and not base.is_nat:
-            ways = _Walk(ruleset, base.table, packet).chain(base.name)
-            if not ways.may_accept and (base.policy == DROP or not ways.may_return):
-                return Drop(base, rule_name(base.table, base.name, 0) if ways.may_return else ways.rule)
-    return None
+    return Inquiry(ruleset).drop(hook, packet, before)
+
+
+class Inquiry:
+    """Questions about packets from one source. The answers also hold for all higher addresses below
+    `next_source`, and without `has_read_interface` for all incoming interfaces."""
+
+    def __init__(self, ruleset: Ruleset) -> None:
+        self.ruleset = ruleset
+        self.next_source: float = math.inf
+        self.has_read_interface = False
+
+    def drop(self, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
+        """See `dropping`."""
+        for base in chains_at(self.ruleset, hook, packet):
+            if base.priority < before and not base.is_nat:
+                ways = _Walk(self, base.table, packet).chain(base.name)
+                if not ways.may_accept and (base.policy == DROP or not ways.may_return):
+                    return Drop(base, rule_name(base.table, base.name, 0) if ways.may_return else ways.rule)
+        return None
+
+    def possible_drop(self, hook: Hook, packet: Packet) -> str:
+        """Return the name of a rule or policy that may drop a packet; "" if it is certainly admitted."""
+        for base in chains_at(self.ruleset, hook, packet):
+            ways = _Walk(self, base.table, packet, is_thorough=True).chain(base.name)
+            if ways.rule or (ways.may_return and base.policy == DROP):
+                return ways.rule or rule_name(base.table, base.name, 0)
+        return ""
+
+    def note_test(self, source: Address, held: Bytes, values: Sequence[bytes]) -> None:
+        """Lower `next_source` for a comparison of what a register holds with these sorted values."""
+        own = [(at, byte) for at, byte in enumerate(held) if isinstance(byte, _SourceByte)]
+        if not own:
+            return
+        start, size, present = own[0][0], len(source.packed), int(source)
+        bits = sum(byte.bits << 8 * (size - 1 - byte.place) for _, byte in own)
+        step = bits & -bits  # so many addresses in a row look the same to the test
+        following: float = present - present % step + step
+        if bits + step == 1 << 8 * size and all(byte.place == at - start for at, byte in own):  # a prefix
+            key = bytes(byte or 0 for byte in held[: start + len(own)])
+            index = bisect_left(values, key)
+            if index == len(values) or not values[index].startswith(key[:start]):
+                return
+            following = max(following, int.from_bytes(values[index][start : len(key)].ljust(size, b"\0")))
+        self.next_source = min(self.next_source, following)
 
 
 def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[tuple[Change, str]]:
     """Yield the rules at a hook that may change a packet, each with its name."""
     for base in chains_at(ruleset, hook, packet):
-        walk = _Walk(ruleset, base.table, packet)
+        walk = _Walk(Inquiry(ruleset), base.table, packet)
         walk.chain(base.name)
         for chain, rule in walk.matching:
             if change := nft_rules.change_of(rule):
@@ -132,8 +194,11 @@ class _Ways(NamedTuple):
 
 
 class _Walk:
-    def __init__(self, ruleset: Ruleset, table: Table, packet: Packet) -> None:
-        self._ruleset, self._table, self._packet = ruleset, table, packet
+    """Unless it `is_thorough`, it ends at the first way that may accept the packet."""
+
+    def __init__(self, inquiry: Inquiry, table: Table, packet: Packet, *, is_thorough: bool = False) -> None:
+        self._inquiry, self._ruleset, self._table, self._packet = inquiry, inquiry.ruleset, table, packet
+        self._is_thorough = is_thorough
         self._headers = {base: packet.header(base) for base in (1, 2)}
         self._known: dict[str, _Ways] = {}
         self._registers: Bytes = []
@@ -146,7 +211,7 @@ class _Walk:
         return self._known[name]
 
     def _follow(self, name: str) -> _Ways:
-        may_return, dropper = False, ""
+        may_accept, may_return, dropper = False, False, ""
         for rule in self._ruleset.rules(self._table, name):
             verdict, is_certain = self._run(rule)
             self.matching += [(name, rule)] if verdict.code != BREAK else []
@@ -154,19 +219,20 @@ class _Walk:
                 continue
             if verdict.code in (JUMP, GOTO):
                 ways = self.chain(verdict.chain)
-            elif verdict.code == DROP:
-                ways = _Ways(rule=rule_name(self._table, name, rule.handle))
+            elif verdict.code == DROP or verdict is UNKNOWN:
+                ways = _Ways(may_accept=verdict is UNKNOWN, rule=rule_name(self._table, name, rule.handle))
             else:
-                ways = _Ways(may_accept=verdict.code != RETURN, may_return=True)
-            if ways.may_accept:
+                ways = _Ways(may_accept=verdict.code != RETURN, may_return=verdict.code == RETURN)
+            if ways.may_accept and not self._is_thorough:
                 return ways
+            may_accept |= ways.may_accept
             dropper = ways.rule or dropper
             if verdict.code == JUMP and ways.may_return:
                 continue
             may_return |= ways.may_return
             if is_certain:
-                return _Ways(may_return=may_return, rule=dropper)
-        return _Ways(may_return=True, rule=dropper)
+                return _Ways(may_accept, may_return, dropper)
+        return _Ways(may_accept, may_return=True, rule=dropper)
 
     def _run(self, rule: Rule) -> tuple[Verdict, bool]:
         """Return the verdict that a rule can give, and whether it certainly does."""
@@ -185,11 +251,11 @@ class _Walk:
         target = nft_rules.name_of(name, fields)
         if target in ("reject", "REJECT"):
             return Verdict(DROP)
-        if target in HARMLESS:
+        if target in HARMLESS or (name == "objref" and nft.number_in(fields, "type") == OBJECT_COUNTER):
             return True
         if name in DIVERTING or (name == "payload" and "sreg" in fields):
-            return Verdict(ACCEPT)
-        if name in ("payload", "meta", "ct", "bitwise"):
+            return UNKNOWN
+        if name in ("payload", "meta", "ct", "fib", "bitwise"):
             self._load(name, fields)
             return True
         if name == "immediate" and (verdict := nft_rules.decode_verdict(fields["data"])):
@@ -218,18 +284,20 @@ class _Walk:
             known = self._headers.get(nft.number_in(fields, "base"), [])[offset : offset + length]
             value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
         elif name == "meta":
-            value = self._packet.meta(nft.number_in(fields, "key"))
+            value = self._packet.meta(key := nft.number_in(fields, "key"))
+            self._inquiry.has_read_interface |= key in (4, 6)
         elif name == "ct":
-            state = None if nft.number_in(fields, "key") else self._packet.state
-            value = None if state is None else state.to_bytes(4, sys.byteorder)
+            bits = {0: self._packet.state, 2: self._packet.status}.get(nft.number_in(fields, "key"))
+            value = None if bits is None else bits.to_bytes(4, sys.byteorder)
+        elif name == "fib":
+            is_type = (nft.number_in(fields, "result"), nft.number_in(fields, "flags")) == TYPE_OF_TARGET
+            is_local = is_type and self._packet.target_type == TO_LOCAL
+            value = RTN_LOCAL.to_bytes(4, sys.byteorder) if is_local else None
         elif nft.number_in(fields, "op"):  # a shift, or an operation with a second register
             value = None
         else:
             masks, flips = nft.value_in(fields, "mask"), nft.value_in(fields, "xor")
-            value = [
-                flip if not mask else None if byte is None else byte & mask ^ flip
-                for byte, mask, flip in zip(self._read(fields, len(masks)), masks, flips, strict=False)
-            ]
+            value = list(map(_masked, self._read(fields, len(masks)), masks, flips))
         start = _offset(register)
         value = [None] * (REGISTER_BYTES - start) if value is None else value
         self._registers[start : start + len(value)] = value
@@ -239,8 +307,13 @@ class _Walk:
 
     def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
         held = self._read(fields, len(value := nft.value_in(fields, operand)))
+        self._note_test(held, [value])
         known = bytes(byte for byte in held if byte is not None)
         return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
+
+    def _note_test(self, held: Bytes, values: Sequence[bytes]) -> None:
+        if self._packet.source is not None and None not in held:
+            self._inquiry.note_test(self._packet.source, held, values)
 
     def _look_up(self, fields: Fields) -> Verdict | bool | None:
         is_verdict_map, is_map = fields.get("dreg") == bytes(4), "dreg" in fields
@@ -250,14 +323,24 @@ class _Walk:
         key = bytes(byte for byte in self._read(fields, found.key_length if found else 0) if byte is not None)
         if found is None or len(key) < found.key_length:
             self._registers = [None] * REGISTER_BYTES
-            return Verdict(ACCEPT) if is_verdict_map else None
+            return UNKNOWN if is_verdict_map else None
+        self._note_test(self._read(fields, found.key_length), found.keys)
         if found.bounds:
-            key, is_member = next((each for each in reversed(found.bounds) if each[0] <= key), (b"", False))
+            index = bisect(found.bounds, (key, True))
+            key, is_member = found.bounds[index - 1] if index else (b"", False)
         else:
             is_member = key in found.elements
         if is_verdict_map and is_member:
             return found.elements[key]
         return is_member != bool(nft.number_in(fields, "flags") & 1)
+
+
+def _masked(byte: int | None, mask: int, flip: int) -> int | None:
+    if not mask or byte is None:
+        return None if mask else flip
+    if isinstance(byte, _SourceByte) and byte.bits & mask:
+        return None if flip else _SourceByte(byte, byte.place, byte.bits & mask)
+    return byte & mask ^ flip
 
 
 def _offset(register: bytes) -> int:

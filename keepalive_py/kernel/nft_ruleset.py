@@ -129,7 +129,9 @@ class KernelRuleset(NfTables):
                 bounds.append((key, is_start))
                 if is_start:
                     elements[key] = decode_verdict(fields.get("data", b""))
-        return Set(number_in(found[0], "key_len"), elements, sorted(bounds) if flags & SET_INTERVAL else ())
+        bounds.sort()
+        keys = [key for key, _ in bounds]
+        return Set(number_in(found[0], "key_len"), elements, bounds if flags & SET_INTERVAL else (), keys)
 
     def _list(
         self, kind: int, layout: wire.Layout, family: int, flags: int = NLM_F_DUMP, **names: Value

@@ -9,8 +9,7 @@ from __future__ import annotations
 import enum
 import struct
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs import nft_expressions as ours
@@ -66,11 +65,12 @@ class Verdict(NamedTuple):
 
 class Set(NamedTuple):
     """`elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
-    intervals of a set that has them."""
+    intervals of a set that has them. `keys` has all keys of both, sorted."""
 
     key_length: int
     elements: Mapping[bytes, Verdict | None]
     bounds: Sequence[tuple[bytes, bool]] = ()
+    keys: Sequence[bytes] = ()
 
 
 class Test(NamedTuple):
@@ -132,17 +132,6 @@ def keeps_port(rule: Rule) -> bool:
     return any(name == "nat" and "reg_proto_min" not in fields for name, fields in rule.expressions)
 
 
-def tests_of(field: Field, rule: Rule) -> Iterator[bytes | str]:
-    """Yield for each test of a field the first value that it names, or the name of its set."""
-    for load, (test, fields) in pairwise(each for each in rule.expressions if each[0] != "bitwise"):
-        if is_about(field, *load) and test in ("cmp", "range", "lookup"):
-            yield (
-                text_of(fields["set"])
-                if test == "lookup"
-                else value_in(fields, "data" if test == "cmp" else "first")
-            )
-
-
 def jumps_of(rule: Rule) -> list[str]:
     verdicts = (decode_verdict(fields["data"]) for name, fields in rule.expressions if name == "immediate")
     return [each.chain for each in verdicts if each and each.chain]
@@ -189,6 +178,12 @@ def decode_match(fields: Fields) -> list[Test] | None:
         ports = struct.unpack_from("=15H", info, 2)
         ranges = [(ports[at], ports[at + info[32 + at]]) for at in range(info[1])]
         return [Test("target_port" if info[0] else "source_port", ranges, bool(info[47]))]
+    if (name, revision) == ("addrtype", 1):
+        source, target, flags = struct.unpack_from("=HHI", info)
+        if not source and not flags & ~2:  # nothing but the type of the destination, which 2 inverts
+            return [Test("target_type", [(0, 0)], not flags, target)]
+    if name == "rt":  # a client's packet has no routing header
+        return [Test("family", [], False)]
     if name == "conntrack" and revision >= 2:
         matched, inverted, states = struct.unpack_from("=3H", info, 146)
         if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state

@@ -1,0 +1,114 @@
+"""Whether the filters at the hook `input` admit every client that the nftables dataplane serves.
+
+Its packets do not pass that hook, so what cannot be shown to be admitted there is a problem. The addresses
+are tried in ascending order: each attempt tells the next one that any of its rules would treat differently.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect
+from collections.abc import Iterator
+from functools import cache
+from ipaddress import IPv4Address, IPv6Address, ip_network
+from typing import Final, NamedTuple
+
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
+from keepalive_py.diagnosis.firewall import NEW, TO_LOCAL, Hook, Inquiry, Packet, chains_at
+from keepalive_py.diagnosis.node_checks import NodeChecks, dropped_from_outside
+from keepalive_py.diagnosis.services import Service
+from keepalive_py.kernel.iptables_legacy import input_filters
+from keepalive_py.net import Family
+from keepalive_py.problem import Problem, Severity
+
+MAX_ATTEMPTS: Final = 1000  # for one service
+# The kernel forwards no packet from these.
+NO_CLIENTS: Final = {
+    Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
+    Family.INET6: ("::/127", "fe80::/10", "ff00::/8"),
+}
+REMEDY: Final = (
+    "admit the service in `input`; put the clients in an allow_address_group or deny_address_group of it,"
+    " or the rule in a chain with `type filter hook prerouting priority -150`; or set `bypass_input_filter`"
+)
+
+
+class Bar(NamedTuple):
+    evidence: str
+    is_certain: bool = False
+
+
+class InputFilters:
+    """The methods block, and raise KeepaliveError and OSError."""
+
+    def __init__(self, checks: NodeChecks, lists: Policies) -> None:
+        self._checks, self._lists = checks, lists
+        self._legacy = cache(input_filters)
+        self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
+
+    def bypassed(self, service: Service) -> Iterator[Problem]:
+        if service.vs.bypass_input_filter or self._lists.config.global_defs.bypass_input_filter:
+            return
+        request = replace(self._checks.first_packet(service), state=NEW)
+        found = None
+        for bar in self._bars(service, request):
+            found = bar if bar.is_certain else found or bar
+            if bar.is_certain:
+                break
+        if found is None:
+            return
+        what = f"clients that the firewall {'bars' if found.is_certain else 'may bar'} are served"
+        evidence = f"{found.evidence}, but the nftables dataplane does not pass `input`"
+        # A firewall that closes the port on all addresses to everybody may never have meant the service.
+        is_critical = found.is_certain and not dropped_from_outside(
+            self._checks.ruleset, self._checks.host, Hook.INPUT, replace(_at_input(request), target=None)
+        )
+        severity = Severity.CRITICAL if is_critical else Severity.WARNING
+        yield Problem("filter_bypassed", what, str(service.key), evidence, REMEDY, severity)
+
+    def _bars(self, service: Service, request: Packet) -> Iterator[Bar]:
+        family, attempts = request.family, 0
+        yield from (
+            Bar(f"iptables-legacy filters INPUT in the table {name}") for name in self._legacy(family)
+        )
+        if not any(chains_at(self._checks.ruleset, Hook.INPUT, request)):
+            return
+        spans = self._clients(service)
+        links = [each for each in self._checks.host.links.values() if each.is_up and not each.is_loopback]
+        number = 0.0
+        while (index := bisect(spans, number, key=lambda span: span[1])) < len(spans):
+            client = (IPv4Address if family is Family.INET else IPv6Address)(
+                max(int(number), spans[index][0])
+            )
+            inquiry = Inquiry(self._checks.ruleset)
+            for link in links:
+                if (attempts := attempts + 1) > MAX_ATTEMPTS:
+                    yield Bar("the firewall tells too many clients apart to try them all")
+                    return
+                packet = replace(request, source=client, incoming=(link.ifindex, link.name))
+                yield from _try(inquiry, service, packet, f"{client} on {link.name}")
+                if not inquiry.has_read_interface:
+                    break
+            number = inquiry.next_source
+
+    def _clients(self, service: Service) -> list[Span]:
+        if (key := (self._lists.of(service.vs), service.key.family)) not in self._admitted:
+            others = [(int(each[0]), int(each[-1]) + 1) for each in map(ip_network, NO_CLIENTS[key[1]])]
+            self._admitted[key] = without(self._lists.admitted(*key), others)
+        return self._admitted[key]
+
+
+def _at_input(packet: Packet) -> Packet:
+    """Return the packet as IPVS would get it: for this host, and not translated."""
+    return replace(packet, status=0, target_type=TO_LOCAL)
+
+
+def _try(inquiry: Inquiry, service: Service, packet: Packet, client: str) -> Iterator[Bar]:
+    if not (rule := inquiry.possible_drop(Hook.INPUT, _at_input(packet))):
+        return
+    ends = (server.endpoint for server in service.servers)
+    onward = (replace(packet, target=end.address, target_port=end.port or packet.target_port) for end in ends)
+    if inquiry.drop(Hook.PREROUTING, packet) or all(inquiry.drop(Hook.FORWARD, each) for each in onward):
+        return
+    drop = inquiry.drop(Hook.INPUT, _at_input(packet))
+    yield Bar(f"{drop.rule} bars {client}", is_certain=True) if drop else Bar(f"{rule} may bar {client}")

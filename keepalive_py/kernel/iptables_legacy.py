@@ -1,0 +1,58 @@
+"""Whether iptables-legacy filters the packets for this host. Its rules are not interpreted.
+
+Standard: linux/netfilter_ipv4/ip_tables.h, linux/netfilter_ipv6/ip6_tables.h.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import socket
+import struct
+from typing import Final
+
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.net import Family
+
+NAMES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
+FILTERING: Final = ("filter", "mangle", "security")  # the tables that can drop at INPUT
+GET_INFO, GET_ENTRIES = 64, 65
+# Of struct ipt_getinfo: where the rules of INPUT begin, where its policy is, and the size of all entries.
+INFO: Final = struct.Struct("=40xI16xI16xI")
+ENTRIES: Final = struct.Struct("@32sI0Q")  # the head of struct ipt_get_entries
+VERDICT_OFFSET: Final = {
+    Family.INET: 112 + 32,
+    Family.INET6: 168 + 32,
+}  # behind the heads of entry and target
+ACCEPT: Final = struct.pack("=i", -2)
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def input_filters(family: Family) -> list[str]:
+    """Return the tables whose INPUT has a rule or the policy DROP, or cannot be read. Raises OSError."""
+    try:
+        loaded = (thread_net() / NAMES[family]).read_text().split()  # a request for another would load it
+    except FileNotFoundError:
+        return []
+    return [name for name in FILTERING if name in loaded and not _accepts_all(family, name.encode())]
+
+
+def _accepts_all(family: Family, table: bytes) -> bool:
+    try:
+        first, policy, size = INFO.unpack(_request(family, GET_INFO, table, INFO.size))
+        if first != policy:
+            return False
+        entries = _request(family, GET_ENTRIES, ENTRIES.pack(table, size), ENTRIES.size + size)
+    except OSError:
+        return False
+    return entries.startswith(ACCEPT, ENTRIES.size + policy + VERDICT_OFFSET[family])
+
+
+def _request(family: Family, option: int, head: bytes, size: int) -> bytes:
+    """`socket.getsockopt` cannot pass the name of the table in."""
+    buffer, length = ctypes.create_string_buffer(head, size), ctypes.c_uint(size)
+    level = socket.IPPROTO_IP if family is Family.INET else socket.IPPROTO_IPV6
+    with socket.socket(family, socket.SOCK_DGRAM) as channel:
+        if _libc.getsockopt(channel.fileno(), level, option, buffer, ctypes.byref(length)):
+            raise OSError(ctypes.get_errno(), "cannot read iptables-legacy")
+    return buffer.raw
