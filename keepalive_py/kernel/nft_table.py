@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import math
 from collections.abc import Iterable, Iterator, Sequence
 
 from keepalive_py.dataclasses import dataclass, field, replace
@@ -210,6 +211,15 @@ class NamedTable(NfTables):
             for _, rest in objects.split_elements(body):
                 return objects.decode_counter(rest)[0], number_in(nft.ELEMENT.read(rest), "expiration")
         return 0, 0
+
+    def expiring(self, name: str, *, below: float = math.inf) -> list[tuple[bytes, bytes, int]]:
+        """Return key, value and the milliseconds left of elements with a timeout below so many seconds."""
+        elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
+        return [
+            (key, value_in(each, "data"), left)
+            for key, each in elements
+            if (left := number_in(each, "expiration")) and number_in(each, "timeout") < below * 1000
+        ]
 
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from pathlib import Path
 
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
@@ -10,6 +11,9 @@ from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
 from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Family
+
+# For the tests that do need it: those of Debian 12 and 13, from tests/unpack-nft.
+NFT_12, NFT_13 = (f"{Path(__file__).parents[2]}/build/nft/{suite}/nft" for suite in ("bookworm", "trixie"))
 
 
 def flush_ruleset(host) -> None:

@@ -16,6 +16,7 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.nftables import FLOW_TABLE, NAME, flowtable
+from keepalive_py.dataplane.nftables.saved_flowtable import find_saved
 from keepalive_py.dataplane.nftables.support import (
     REMEDY,
     destination_refusal,
@@ -102,7 +103,7 @@ class NftablesOptions(Component):
         return [
             _unused("there is no such interface", "correct its name", name)
             for name in sorted(named - present)
-        ]
+        ] + list(find_saved() if block else ())
 
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:

@@ -21,7 +21,7 @@ class FormerClients:
 
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
-        self._copies: dict[Kind, dict[bytes, list[tuple[int, bytes]]]] = {}
+        self._copies: dict[str, dict[bytes, list[tuple[int, bytes]]]] = {}
 
     def of(self, placed: PlacedService) -> list[Client]:
         """Return the clients of a service, the most recent first."""
@@ -29,20 +29,21 @@ class FormerClients:
         kind, size = kind_of(service.key), LENGTH[service.key.family]
         targets, mask = services.targets(placed), int.from_bytes(services.client_mask(service))
         found: dict[bytes, Client] = {}
-        for left, rest in sorted(self._copy(kind).get(kind.encode(service.key), ()), reverse=True):
+        copy = self._copy(kind, kind.clients(service.persistence_timeout))
+        for left, rest in sorted(copy.get(kind.encode(service.key), ()), reverse=True):
             client = (int.from_bytes(rest[:size]) & mask).to_bytes(size)
             for target in targets.intersection((rest[size:], rest[size : 2 * size])):
-                found.setdefault(client, (client, target, min(left, service.persistence_timeout * 1000)))
+                found.setdefault(client, (client, target, left))
         return list(found.values())
 
-    def _copy(self, kind: Kind) -> dict[bytes, list[tuple[int, bytes]]]:
-        if kind not in self._copies:
-            copy = self._copies[kind] = defaultdict(list)
+    def _copy(self, kind: Kind, name: str) -> dict[bytes, list[tuple[int, bytes]]]:
+        if name not in self._copies:
+            copy = self._copies[name] = defaultdict(list)
             with (
                 contextlib.suppress(KeepaliveError, OSError),  # the service matters more than its clients
                 contextlib.closing(NamedTable(FLUSH_GUARD, self._namespace)) as guard,
             ):
-                for key, left in guard.expirations(kind.clients):
+                for key, left in guard.expirations(name):
                     if left:
                         copy[key[: kind.key_length]].append((left, key[kind.key_length :]))
-        return self._copies[kind]
+        return self._copies[name]

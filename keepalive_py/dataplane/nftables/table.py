@@ -19,7 +19,7 @@ from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
-from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Objects
+from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Elements, Objects
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -104,6 +104,8 @@ class ServiceTable(NamedTable):
         """Give the services that an earlier release has written the present rules. Their clients stay."""
         found = self.contents.services.items()
         self.change({key: each.entry for key, each in found if not (each.renews and each.has_port_maps)})
+        for placed in self.contents.services.values():
+            self._raise_timeouts(placed)
 
     def _change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
         errors: dict[ServiceKey, KernelError] = {}
@@ -139,7 +141,7 @@ class ServiceTable(NamedTable):
         contents.kinds |= {kind_of(key) for key, _ in batch}
         contents.renews = self._has_persistence(batch)
         contents.debris = Objects()
-        left = []
+        left, prolonged = [], []
         for key, new in batch:
             old = contents.services.pop(key, None)
             if new is not None:
@@ -151,6 +153,10 @@ class ServiceTable(NamedTable):
                     and services.targets(old) - services.targets(new)
                 ):
                     left.append(new)
+                if old and old.entry.service.persistence_timeout < new.entry.service.persistence_timeout:
+                    prolonged.append(new)
+        for placed in prolonged:
+            self._raise_timeouts(placed)
         for placed in left:
             self._forget_clients(placed)
         return {}
@@ -168,20 +174,34 @@ class ServiceTable(NamedTable):
                 if (old := self._contents.services.get(key)) is None:
                     yield from self._encode_clients(new, former.of(new))
                 elif not old.has_port_maps:
-                    yield from self._encode_clients(new, self._read_clients(old.client_maps()[0].name))
+                    yield from self._encode_clients(new, self.expiring(old.client_maps()[0].name))
 
-    def _read_clients(self, name: str) -> list[Client]:
-        times = dict(self.expirations(name))
-        return [
-            (client, target, times[client])
-            for client, (target, _) in self.elements(name).items()
-            if times.get(client) and isinstance(target, bytes)
-        ]
+    def _raise_timeouts(self, placed: PlacedService) -> None:
+        """Add the clients again whose timeout is below that of the service: see `keep_in`."""
+        seconds = placed.entry.service.persistence_timeout
+        for name, *_ in placed.client_maps():
+            for _ in range(MAX_ATTEMPTS):
+                if not (clients := self.expiring(name, below=seconds)):
+                    break
+                for start in range(0, len(clients), MAX_ELEMENTS):
+                    part = clients[start : start + MAX_ELEMENTS]
+                    elements: Elements = {client: (target, "") for client, target, _ in part}
+                    self._remove_clients(name, elements, *self.codec.add_expiring(name, part, seconds))
+
+    def _remove_clients(self, name: str, clients: Elements, *more: bytes) -> None:
+        """They are added first, because the removal of one that has expired would fail."""
+        try:
+            self._write(
+                [*self.codec.add_elements(name, clients), *self.codec.delete_elements(name, clients), *more]
+            )
+        except KernelError as error:  # a client has expired, and has another server already
+            if error.errno not in (errno.EBUSY, errno.EEXIST, errno.ENOENT):
+                raise
 
     def _encode_clients(self, placed: PlacedService, clients: list[Client]) -> Iterator[bytes]:
         for each in placed.client_maps():
             own = [(key, to.removesuffix(each.port), left) for key, to, left in clients if each.takes(to)]
-            yield from self.codec.add_expiring(each.name, own)
+            yield from self.codec.add_expiring(each.name, own, placed.entry.service.persistence_timeout)
 
     def _restore_clients(self) -> None:
         """Put the present clients in place of those that a saved ruleset has brought."""
@@ -230,15 +250,7 @@ class ServiceTable(NamedTable):
                 if not stale:
                     break
                 for start in range(0, len(stale), MAX_ELEMENTS):
-                    # They are added first, because the removal of one that has expired would fail.
-                    part = dict(stale[start : start + MAX_ELEMENTS])
-                    try:
-                        self._write(
-                            [*self.codec.add_elements(name, part), *self.codec.delete_elements(name, part)]
-                        )
-                    except KernelError as error:  # a client has expired, and has another server already
-                        if error.errno not in (errno.EBUSY, errno.EEXIST, errno.ENOENT):
-                            raise
+                    self._remove_clients(name, dict(stale[start : start + MAX_ELEMENTS]))
 
     def prune_counters(self) -> None:
         """Delete the counters of services and servers that were removed. A service keeps the sum of its

@@ -44,9 +44,9 @@ def table(
     for seconds in sorted(set(persistent.values())):
         keys = (key for key, timeout in persistent.items() if timeout == seconds)
         for kind, name in add_service_sets(built, f"persistent{seconds}", keys):
-            built.sets[kind.clients] = Set(kind.with_client, flags=SET_DYNAMIC | SET_TIMEOUT)
+            built.sets[kind.clients(seconds)] = Set(kind.with_client, flags=SET_DYNAMIC | SET_TIMEOUT)
             copy = rule.load(*kind.in_connection) + rule.is_in(name)
-            copy += rule.load(*kind.with_client) + rule.keep_in(kind.clients, seconds)
+            copy += rule.load(*kind.with_client) + rule.keep_in(kind.clients(seconds), seconds)
             copying += [rule.only(kind.family, protocol) + copy for protocol in kind.protocols]
     if copying:
         built.chains["copy"] = Chain(tuple(copying))

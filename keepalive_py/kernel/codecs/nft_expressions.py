@@ -250,7 +250,8 @@ def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
 
 
 def keep_in(name: str, seconds: float, data: int | None = None) -> bytes:
-    """Add what was loaded to a set, or prolong its element."""
+    """Add what was loaded to a set, or prolong its element. An element keeps the timeout with which it was
+    added, and one that is prolonged beyond that cannot be loaded from a listing."""
     timeout = round(seconds * 1000).to_bytes(8)
     return expression("dynset", set=name, op=UPDATE, sreg_key=REGISTER, sreg_data=data, timeout=timeout)
 

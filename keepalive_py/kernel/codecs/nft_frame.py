@@ -48,12 +48,15 @@ class Kind:
         # Without a port of the service, clients may choose that of the server, and would fill the counters.
         self.counted = self.in_connection + (rule.SERVER[family], rule.SERVER_PORT)[:parts]
         self.with_client = (*self.in_connection, rule.CLIENT[family], rule.SERVER[family], rule.SERVER_PORT)
-        self.clients = f"clients_{self.name}"
         self.key_length = rule.length_of(self.in_packet)
         self.services, self.chains, self.fallback, self.persistent, self.connections, self.packets = (
             f"{word}_{self.name}"
             for word in ("services", "chains", "fallback", "persistent", "connections", "packets")
         )
+
+    def clients(self, seconds: int) -> str:
+        """Return the name of the copy of the persistent clients. Each timeout needs one: see `keep_in`."""
+        return f"clients{seconds}_{self.name}"
 
     def encode(self, key: ServiceKey) -> bytes:
         if key.endpoint is None:

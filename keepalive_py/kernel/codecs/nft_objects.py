@@ -177,9 +177,16 @@ class TableCodec:
     def add_elements(self, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
         return self._elements(nft.NEW_ELEMENT, name, elements)
 
-    def add_expiring(self, name: str, elements: Sequence[tuple[bytes, bytes, int]]) -> Iterator[bytes]:
-        """Encode elements of a map: key, value, and the milliseconds that they last."""
-        items = [_element(key, value, timeout=left.to_bytes(8)) for key, value, left in elements]
+    def add_expiring(
+        self, name: str, elements: Sequence[tuple[bytes, bytes, int]], seconds: int
+    ) -> Iterator[bytes]:
+        """Encode elements of a map: key, value, and the milliseconds that they last. `seconds` is that of the
+        rule which prolongs them: see `keep_in`."""
+        full = seconds * 1000
+        items = [
+            _element(key, value, timeout=full.to_bytes(8), expiration=min(left, full).to_bytes(8))
+            for key, value, left in elements
+        ]
         return self._listed(nft.NEW_ELEMENT, name, items)
 
     def add_counters(self, name: str, counters: Mapping[bytes, Sequence[int]]) -> Iterator[bytes]:

@@ -18,6 +18,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
+from lab.firewall import NFT_13
 from lab.reloads.network import HOLDERS, run
 
 Facts = dict[str, object]
@@ -112,15 +113,14 @@ def _sysctls() -> Iterator[tuple[str, object]]:
 
 
 def _nftables() -> Iterator[tuple[str, object]]:
-    objects = [next(iter(each.items())) for each in json.loads(run("nft -j -s list ruleset"))["nftables"][1:]]
+    listed = json.loads(run(f"{NFT_13} -j -s list ruleset"))  # 1.0.6 garbles the JSON of an owned table
+    objects = [next(iter(each.items())) for each in listed["nftables"][1:]]
     yield from _nftables_services([(kind, each) for kind, each in objects if _table(each) == SERVICES_TABLE])
     rules = defaultdict(list)
     for kind, each in objects:
         table = f"nft {each['family']} {_table(each)}"
         if _table(each) == SERVICES_TABLE:
             continue
-        if kind == "table":  # nft 1.0.6 prints any word for a single flag
-            each["flags"] = "flags" in each
         if kind == "rule":
             rules[f"{table} rules {each['chain']}"].append(json.dumps(each["expr"]))
             continue

@@ -1,0 +1,38 @@
+"""A flowtable names its interfaces, and before Linux 6.16 a file that has one fails while any is missing."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import os
+from collections.abc import Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+from keepalive_py.dataplane.nftables import FLOW_TABLE
+from keepalive_py.kernel.links import kernel_version
+from keepalive_py.problem import Problem
+
+LATE_DEVICES_SINCE: Final = (6, 16)
+FILES: Final = ("/etc/nftables.conf", "/etc/sysconfig/nftables.conf", "/etc/nftables/*", "/etc/nftables.d/*")
+
+
+def find_saved() -> Iterator[Problem]:
+    """Yield a problem for each file of the host's firewall that has our flowtable. Blocks."""
+    for pattern in FILES if kernel_version() < LATE_DEVICES_SINCE else ():
+        for path in filter(os.path.isfile, glob.glob(pattern)):
+            with contextlib.suppress(OSError):
+                if _has_table(path, os.stat(path).st_mtime_ns):
+                    yield Problem(
+                        "flowtable_saved",
+                        "the firewall fails at a boot if an interface of the flowtable comes after it",
+                        path,
+                        f"it has the table {FLOW_TABLE}",
+                        "delete that table from the file",
+                    )
+
+
+@lru_cache(maxsize=64)
+def _has_table(path: str, changed_at: int) -> bool:
+    return f"table inet {FLOW_TABLE} {{".encode() in Path(path).read_bytes()
