@@ -2,35 +2,39 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Iterator
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from keepalive_py import dataclasses
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, LvsSyncDaemon, LvsTimeouts
-from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
+from keepalive_py.dataplane import nftables
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.address_ownership import boot_id
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
-from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 
 # By default the kernel sends a connection after its third packet and then after every 50th, so quiet
 # connections are lost with their node. Now: when it is established, and every 10 s while it has packets.
 # In this order, because a threshold of 0 without a refresh period sends nothing.
-SYNC_SYSCTLS: Final = (
-    ("net/ipv4/vs/sync_refresh_period", "0", "10"),
-    ("net/ipv4/vs/sync_threshold", "3\t50", "0 0"),
-)
+SYNC_SYSCTLS: Final = (("ipv4/vs/sync_refresh_period", "0", "10"), ("ipv4/vs/sync_threshold", "3 50", "0 0"))
 FILE: Final = Format("ipvs_settings.json", 1)
+ANY_DAEMON: Final = LvsSyncDaemon("lo")  # the kernel stops a daemon by its role alone
+NO_TIMEOUTS: Final = Problem("timeouts_not_set", "cannot set `lvs_timeouts`", remedy="correct the line")
+NO_SYNC: Final = Problem(
+    "sync_daemon_off", "`lvs_sync_daemon` does not run", remedy="correct the line, or create its interface"
+)
 
 
 class KernelSettings(Component):
-    """The component. A setting that the kernel refuses is logged, and services go on without it. The state
+    """The component. A setting that the kernel refuses is a problem, and services go on without it. The state
     directory has what we replaced, for a process that continues with the table."""
 
     name = "kernel settings"
@@ -41,36 +45,52 @@ class KernelSettings(Component):
         self._saved: Json | None = None
         self.original_timeouts: LvsTimeouts | None = None  # before our first change
         self.sync_daemon: LvsSyncDaemon | None = None
+        self._timeouts_in_force: LvsTimeouts | None = None
+        self._has_inherited_daemon = False
         self._is_master: dict[str, bool] = {}  # by VRRP instance
-        self._switching: asyncio.Task[None] | None = None
-        self._changed_sysctls: dict[str, str] = {}
+        self._sysctls = sysctls.SysctlKeeper(save=self._save)
+        self._timeouts, self._syncing = Condition(), Condition()
 
     async def configure(self, config: Config) -> None:
-        if self._saved is None:
-            self.original_timeouts, self._changed_sysctls = self._state.load(FILE, _parse) or (None, {})
-            self._saved = self._originals()
-        with log_refusals():
-            await self._set_timeouts(config.global_defs.lvs_timeouts)
-        daemon = sync_daemon_of(config)
-        if daemon != self.sync_daemon:
-            await self._stop_sync_daemons()
-            await self._start_sync_daemons(daemon)
-        if daemon is None:
-            self._restore_sync_sysctls()
-        self._save()
+        self._load()
+        self._sysctls.namespace = config.global_defs.net_namespace_ipvs
+        timeouts, daemon = config.global_defs.lvs_timeouts, sync_daemon_of(config)
+        # Those of the nftables dataplane are sysctls, which the host may apply again.
+        every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == nftables.NAME else None
+        await self._timeouts.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
+        failure = dataclasses.replace(NO_SYNC, where=daemon.interface if daemon else "")
+        await self._syncing.keep(partial(self._set_sync_daemon, daemon), failure)
 
     async def close(self, *, keep_table: bool) -> None:
         """Restore the timeouts and stop the sync daemons, unless the table stays."""
-        if keep_table:
-            return
-        with log_refusals():
-            await self._set_timeouts(None)
-        await self._stop_sync_daemons()
-        self._save()
+        await self._timeouts.end()
+        await self._syncing.end()
+        for undo in () if keep_table else (self._set_timeouts, self._set_sync_daemon):
+            with log_refusals():
+                await undo(None)
+        self._sysctls.close()
+
+    async def undo_recorded(self) -> None:
+        """Undo what an earlier process has set. Raises KeepaliveError, OSError."""
+        self._load()
+        await self._set_timeouts(None)
+        await self._set_sync_daemon(None)
+
+    def _load(self) -> None:
+        if self._saved is None:
+            record = self._state.load(FILE, _parse) or Record()
+            self.original_timeouts, self._sysctls.originals = record.timeouts, dict(record.sysctls)
+            self._has_inherited_daemon = record.has_sync_daemon
+            self._saved = self._originals()
 
     def _originals(self) -> Json:
-        timeouts = self.original_timeouts and dataclasses.asdict(self.original_timeouts)
-        return {"timeouts": timeouts, "sysctls": sorted(self._changed_sysctls)}
+        originals = self._sysctls.originals
+        return {
+            "timeouts": self.original_timeouts and dataclasses.asdict(self.original_timeouts),
+            "sysctls": [f"net/{name}" for name, default, _ in SYNC_SYSCTLS if originals.get(name) == default],
+            "has_sync_daemon": self._has_inherited_daemon or self.sync_daemon is not None,
+            "dataplane": self.dataplane.name,
+        }
 
     def _save(self) -> None:
         before, self._saved = self._saved, self._originals()
@@ -81,77 +101,73 @@ class KernelSettings(Component):
         """Give those that are not configured their original values."""
         original = self.original_timeouts
         if wanted is not None:
-            original = self.original_timeouts = original or await self.dataplane.timeouts()
+            present = await self.dataplane.timeouts()
+            original = self.original_timeouts = original or present
             given = {name: value for name, value in dataclasses.asdict(wanted).items() if value}
-            await self.dataplane.set_timeouts(dataclasses.replace(original, **given))
+            others = present if wanted == self._timeouts_in_force else original
+            if (values := dataclasses.replace(others, **given)) != present:
+                await self.dataplane.set_timeouts(values)
         elif original is not None:
             await self.dataplane.set_timeouts(original)
             self.original_timeouts = None
-
-    async def _start_sync_daemons(self, daemon: LvsSyncDaemon | None) -> None:
-        """Start the master and the backup. With `inst`, the VRRP instance decides which of them."""
-        self.sync_daemon = daemon
-        if daemon is None:
-            return
-        self._set_sync_sysctls()
-        if daemon.instance is not None:
-            await self._switch_role(daemon, self._is_master.get(daemon.instance, False))
-            return
-        for master in (True, False):
-            with log_refusals():
-                await self.dataplane.start_sync_daemon(daemon, master=master)
+        self._timeouts_in_force = wanted
+        self._save()
 
     def on_vrrp_role(self, instance: str, is_master: bool) -> None:
         """Send connections to the other node while the instance is master, and receive them otherwise."""
         self._is_master[instance] = is_master
-        daemon = self.sync_daemon
-        if daemon is not None and daemon.instance == instance:
-            before = self._switching
+        if self.sync_daemon is not None and self.sync_daemon.instance == instance:
+            self._syncing.wake()
 
-            async def switch() -> None:
-                if before is not None:
-                    await before
-                await self._switch_role(daemon, self._is_master[instance])
+    async def _set_sync_daemon(self, daemon: LvsSyncDaemon | None) -> None:
+        """Run the master and the backup. With `inst`, the VRRP instance decides which of them."""
+        former = ANY_DAEMON if self._has_inherited_daemon and daemon is None else self.sync_daemon
+        if former is not None and former != daemon:
+            for master in (True, False):
+                await self.dataplane.stop_sync_daemon(former, master=master)
+        self.sync_daemon, self._has_inherited_daemon = daemon, False
+        if self.dataplane.name == "ipvs":
+            self._sysctls.require(self._sync_sysctls if daemon else dict)
+            self._sysctls.watch()
+        self._save()
+        if daemon is not None:
+            roles = [True, False]
+            if daemon.instance is not None:
+                roles = [self._is_master.get(daemon.instance, False)]
+                await self.dataplane.stop_sync_daemon(daemon, master=not roles[0])
+            for master in roles:
+                await self.dataplane.start_sync_daemon(daemon, master=master)
 
-            self._switching = asyncio.get_running_loop().create_task(switch(), name="sync daemon")
-
-    async def _switch_role(self, daemon: LvsSyncDaemon, is_master: bool) -> None:
-        with log_refusals():
-            await self.dataplane.stop_sync_daemon(daemon, master=not is_master)
-            await self.dataplane.start_sync_daemon(daemon, master=is_master)
-
-    async def _stop_sync_daemons(self) -> None:
-        daemon, self.sync_daemon = self.sync_daemon, None
-        if daemon is None:
-            return
-        for master in (True, False):
-            with log_refusals():
-                await self.dataplane.stop_sync_daemon(daemon, master=master)
-        self._restore_sync_sysctls()
-
-    def _set_sync_sysctls(self) -> None:
+    def _sync_sysctls(self) -> dict[str, str]:
         """Replace the kernel's defaults. Values that an operator has set stay."""
-        if self.dataplane.name != "ipvs":
-            return
-        with log_refusals():
-            for name, default, better in SYNC_SYSCTLS:
-                if read_sysctl(name) == default:
-                    write_setting(f"/proc/sys/{name}", better)
-                    self._changed_sysctls[name] = default
-
-    def _restore_sync_sysctls(self) -> None:
-        with log_refusals():
-            while self._changed_sysctls:
-                name, default = self._changed_sysctls.popitem()
-                write_setting(f"/proc/sys/{name}", default)
+        return {name: ours for name, default, ours in SYNC_SYSCTLS if self._sysctls.original(name) == default}
 
 
-def _parse(saved: Json) -> tuple[LvsTimeouts | None, dict[str, str]]:
+class Record(NamedTuple):
+    timeouts: LvsTimeouts | None = None
+    sysctls: tuple[tuple[str, str], ...] = ()
+    has_sync_daemon: bool = False
+    dataplane: str = ""
+
+
+def recorded_dataplane(state: StateDirectory, default: str) -> str:
+    """Return the dataplane of the kernel whose settings an earlier process has changed, or ""."""
+    record = state.load(FILE, _parse) or Record()
+    name = record.dataplane or default
+    return name if (record.timeouts or record.has_sync_daemon) and name in ("ipvs", nftables.NAME) else ""
+
+
+def _parse(saved: Json) -> Record:
     if saved["boot_id"] != boot_id():
-        return None, {}
+        return Record()
     timeouts = {name: typed(value, int) for name, value in typed(saved["timeouts"] or {}, dict).items()}
-    sysctls = {name: default for name, default, _ in SYNC_SYSCTLS if name in typed(saved["sysctls"], list)}
-    return LvsTimeouts(**timeouts) if timeouts else None, sysctls
+    names = typed(saved["sysctls"], list)
+    return Record(
+        LvsTimeouts(**timeouts) if timeouts else None,
+        tuple((name, default) for name, default, _ in SYNC_SYSCTLS if f"net/{name}" in names),
+        bool(saved.get("has_sync_daemon", names)),
+        str(saved.get("dataplane", "")),
+    )
 
 
 def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:
@@ -169,7 +185,8 @@ def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:
 
 @contextlib.contextmanager
 def log_refusals() -> Iterator[None]:
+    """For a step of a start or a stop, which is not repeated."""
     try:
         yield
     except (KeepaliveError, OSError) as error:
-        log.warning(f"IPVS: {error}")
+        log.event(f"IPVS: {error}")

@@ -7,14 +7,11 @@ them off.
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import partial
 from typing import Final
 
-from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
-from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import boot_id
-from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.kernel.sysctls import SysctlKeeper
+from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 
@@ -24,6 +21,7 @@ __all__ = ["EXPIRE_CONNECTIONS", "EXPIRE_TEMPLATES", "IpvsSwitches"]
 EXPIRE_CONNECTIONS: Final = "expire_nodest_conn"  # of servers that are not in the table
 EXPIRE_TEMPLATES: Final = "expire_quiescent_template"  # the persistence of servers with weight 0
 NAMES: Final = (EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES)
+DIRECTORY: Final = "ipv4/vs/"
 FILE: Final = Format("ipvs_switches.json", 1)
 
 
@@ -32,33 +30,28 @@ class IpvsSwitches:
 
     def __init__(self, state: StateDirectory) -> None:
         self.namespace: str | None = None
-        self.errors: dict[str, str] = {}
         self._state = state
-        self._ours: set[str] | None = None
+        self._keeper: SysctlKeeper | None = None
+
+    @property
+    def errors(self) -> dict[str, str]:
+        errors = self._keeper.errors.items() if self._keeper else ()
+        return {name.removeprefix(DIRECTORY): error.strerror or str(error) for name, error in errors}
 
     def require(self, wanted: Collection[str]) -> None:
-        """Switch these on, and the others of ours off."""
-        if self._ours is None:
-            self._ours = self._state.load(FILE, _parse) or set()
-        ours = self._ours
-        before, self.errors = set(ours), {}
-        for name in {*wanted, *ours}:
-            try:
-                run_in(self.namespace, partial(_switch, name, name in wanted, ours))
-            except (KeepaliveError, OSError) as error:
-                self.errors[name] = getattr(error, "strerror", None) or str(error)
-        if ours != before:
-            self._state.save(FILE, {"boot_id": boot_id(), "switched_on": sorted(ours)})
+        """Keep these on, and switch the others of ours off."""
+        if self._keeper is None:
+            self._keeper = SysctlKeeper(self.namespace, self._save)
+            self._keeper.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
+        if wanted or self._keeper.originals or not self._keeper.is_idle:
+            with log.guard("the switches of IPVS"):
+                self._keeper.switch_on(*(DIRECTORY + name for name in wanted))
+            self._keeper.watch()
 
-
-def _switch(name: str, is_wanted: bool, ours: set[str]) -> None:
-    path = f"net/ipv4/vs/{name}"
-    if not is_wanted:
-        write_setting(f"/proc/sys/{path}", "0")
-        ours.discard(name)
-    elif read_sysctl(path) in ("0", ""):
-        write_setting(f"/proc/sys/{path}", "1")
-        ours.add(name)
+    def _save(self) -> None:
+        assert self._keeper is not None
+        ours = [name for name in NAMES if self._keeper.originals.get(DIRECTORY + name) == "0"]
+        self._state.save(FILE, {"boot_id": boot_id(), "switched_on": ours})
 
 
 def _parse(saved: Json) -> set[str]:

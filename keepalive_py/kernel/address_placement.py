@@ -5,7 +5,8 @@ configuration names.
 
 A move adds the address first and then removes it: a routing daemon that sees the removal first withdraws the
 route for a moment. With `gap` the order is the other one. Every call of `place` repairs what other programs
-changed. An address that another program added is reported and not touched.
+changed. An address that another program added is reported and not touched. On a link with neighbours,
+ours are announced when they are new, when the link comes up, and when it gets another MAC address.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.codecs import rtnetlink as wire
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange
-from keepalive_py.kernel.links import InterfaceAddress, Rtnetlink
+from keepalive_py.kernel.links import InterfaceAddress, Link, Rtnetlink
+from keepalive_py.kernel.neighbours import announce
 from keepalive_py.net import Address
 
 P = TypeVar("P", bound=Hashable)
@@ -65,6 +67,8 @@ class AddressPlacement(Generic[P]):
         self.mark = mark
         self.gap = gap
         self.last: dict[Address, P] = {}
+        self._links: Mapping[str, Link] = {}  # at the last reading
+        self._announced: dict[Link, set[Address]] = {}
 
     def prepare(self) -> None:
         """Create the interfaces. Raises FeatureMissing, KernelError."""
@@ -116,7 +120,21 @@ class AddressPlacement(Generic[P]):
             ours, _, _ = self._read()
         self._remember(lambda: self.ownership.replace_all(ours), outcome)
         self.last = dict(wanted)
+        self._announce(ours, outcome)
         return outcome
+
+    def _announce(self, ours: Mapping[Address, frozenset[str]], outcome: Outcome) -> None:
+        before, self._announced = self._announced, {}
+        for link in filter(None, map(self._links.get, self.interfaces.values())):
+            if link.mac and link.up and link.carrier:
+                present = {address for address, names in ours.items() if link.name in names}
+                try:
+                    announce(link, present - before.get(link, set()).difference(outcome.moved))
+                    self._announced[link] = present
+                except OSError as error:
+                    outcome.refused.append(
+                        f"announce the addresses on {link.name}: {error.strerror or error}"
+                    )
 
     def _run(self, steps: Sequence[Step], index: Mapping[str, int], outcome: Outcome) -> None:
         claimed = [(step.address, step.name) for step in steps if step.add]
@@ -168,7 +186,8 @@ class AddressPlacement(Generic[P]):
 
     def _read(self) -> tuple[dict[Address, frozenset[str]], dict[Address, frozenset[str]], dict[str, int]]:
         """Return our addresses, foreign addresses on our interfaces, and the index of each interface."""
-        index = {name: link.ifindex for name, link in self.kernel.links().items()}
+        self._links = self.kernel.links()
+        index = {name: link.ifindex for name, link in self._links.items()}
         names = {number: name for name, number in index.items()}
         managed = frozenset(self.interfaces.values())
         ours: dict[Address, frozenset[str]] = {}

@@ -28,6 +28,7 @@ from keepalive_py.errors import FeatureMissing, KernelError, WireError
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import (
+    IFF_NOARP,
     RTM_NEWADDR,
     AddressChange,
     Place,
@@ -48,6 +49,7 @@ LINK_GROUP: Final = 0x1  # RTMGRP_LINK, linux/rtnetlink.h
 ADDRESS_GROUPS: Final = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR
 IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 IFF_UP: Final = 0x1
+ARPHRD_ETHER: Final = 1
 NUD_FAILED: Final = 0x20
 NUD_REACHED: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80  # reachable, stale, delay, probe, permanent
 IFA_PROTO_SINCE: Final = (5, 18)
@@ -68,7 +70,7 @@ class InterfaceAddress(NamedTuple):
 
 class Link(NamedTuple):
     """A network interface. `kind` is dummy, bond, veth... ("": hardware), `master` the index of its bond or
-    bridge (0: none)."""
+    bridge (0: none), `mac` its Ethernet address if it resolves neighbours."""
 
     ifindex: int
     name: str
@@ -76,6 +78,7 @@ class Link(NamedTuple):
     carrier: bool
     kind: str
     master: int = 0
+    mac: bytes = b""
 
 
 class Neighbour(NamedTuple):
@@ -250,6 +253,7 @@ def _dump(action: str, request: Callable[[IPRoute], Any]) -> list[Any]:
 
 
 def _link(message: Any) -> Link:
+    has_arp = message["ifi_type"] == ARPHRD_ETHER and not message["flags"] & IFF_NOARP
     return Link(
         message["index"],
         message.get_attr("IFLA_IFNAME") or "",
@@ -257,6 +261,7 @@ def _link(message: Any) -> Link:
         bool(message.get_attr("IFLA_CARRIER")),
         message.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND") or "",
         message.get_attr("IFLA_MASTER") or 0,
+        bytes.fromhex(message.get_attr("IFLA_ADDRESS").replace(":", "")) if has_arp else b"",
     )
 
 

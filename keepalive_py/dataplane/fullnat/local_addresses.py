@@ -30,6 +30,7 @@ from keepalive_py.plan.desired import local_addresses
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.log import LogOnce
 
 FILE: Final = "local_addresses.json"
@@ -72,6 +73,7 @@ class LocalAddresses(Component):
         self.task: LocalAddressTask | None = None
         self.port_usage = PortUsageMonitor(self.active)
         self._logged = LogOnce()
+        self.condition = Condition()
 
     async def prepare(self, config: Config) -> None:
         """Add the addresses of `config`. Others are removed after `configure`."""
@@ -99,6 +101,7 @@ class LocalAddresses(Component):
             if not keep_table:
                 self.task.configured = {}
                 await self.task.place(used=())
+        self.condition.forget()
         self.task.close()
         self.task = None
 
@@ -126,14 +129,23 @@ class LocalAddresses(Component):
     def warn_once(self, text: str) -> None:
         """Log a warning once per configuration."""
         if self._logged.is_new(text):
-            log.warning(text)
+            log.event(text)
+
+    def report(self, failures: Collection[str]) -> None:
+        """Replace the problems, and try again while there are any."""
+        remedy = "correct the interface in the local_address_group, or create it"
+        self.condition.set(
+            Problem("local_address_not_set", text, "local addresses", "", remedy) for text in failures
+        )
+        if failures and self.task is not None:
+            self.condition.retry(self.task.on_notification)
 
     @contextlib.contextmanager
     def log_errors(self) -> Iterator[None]:
         try:
             yield
         except (KeepaliveError, OSError) as error:
-            self.warn_once(f"local addresses: {error}")
+            self.report([str(error)])
 
 
 class LocalAddressTask:
@@ -157,8 +169,8 @@ class LocalAddressTask:
         """Add the configured addresses, and remove those of ours that are neither configured nor in `used`
         (None: sessions were not read). Raises KeepaliveError, OSError."""
         missing, self.leaving, outcome = await self.kernel.run(self._place, dict(self.configured), used)
-        for name in missing:
-            self.owner.warn_once(f"local addresses: there is no interface {name}")
+        missing = [f"there is no interface {name}" for name in missing if name in self.configured.values()]
+        self.owner.report([*missing, *outcome.refused])
         self.log_outcome(outcome)
 
     def _place(
@@ -183,7 +195,7 @@ class LocalAddressTask:
             if name is None:
                 log.info(f"Local address {address} removed", address=str(address))
             elif address in repaired:
-                log.warning(
+                log.event(
                     f"Local address {address} was removed from {name}, added again", address=str(address)
                 )
             else:
@@ -192,8 +204,6 @@ class LocalAddressTask:
             self.owner.warn_once(
                 f"Local address {address} on {name} was not added by keepalive-py: used, never removed"
             )
-        for text in outcome.refused:
-            self.owner.warn_once(f"local addresses: {text}")
 
     # ------------------------------------------------------------ changes by other programs
 

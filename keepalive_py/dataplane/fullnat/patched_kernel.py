@@ -54,7 +54,7 @@ class PatchedKernel(Component):
         if any(isinstance(block, Toa) and block.insert for block in config.extensions.get("toa", ())):
             self._suspects.append((SENDS_TOA, "0", toa_switched_off()))
         for problem in self.problems():
-            log.warning(f"Problem: {problem}; remedy: {problem.remedy}")
+            log.condition(problem.kind, f"Problem: {problem}; remedy: {problem.remedy}")
 
     def problems(self) -> Iterator[Problem]:
         for setting, value, problem in self._suspects:

@@ -15,6 +15,7 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses
+from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.port_usage import (
     AVAILABLE_PORTS,
@@ -27,7 +28,7 @@ from keepalive_py.sessions.port_usage import (
     parse_conntrack_failures,
 )
 from keepalive_py.system import log
-from keepalive_py.system.log import LogOnce
+from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 30.0  # s
 
@@ -66,6 +67,7 @@ class PortUsageMonitor:
         self.usage = ConntrackUsage()
         self.crowded: set[Address] = set()
         self.dropped: int | None = None  # connections that conntrack had dropped at the last check
+        self._unknown = Condition()
         self.task: asyncio.Task[None] | None = None
 
     def configure(self, config: Config) -> None:
@@ -79,18 +81,21 @@ class PortUsageMonitor:
         if self.task is not None:
             self.task.cancel()
             self.task = None
+        self._unknown.forget()
         self.usage, self.dropped = ConntrackUsage(), None
 
     async def run(self) -> None:
-        logged = LogOnce()
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             try:
                 self.update(await asyncio.to_thread(self.read_usage))
-                logged.forget_all()
+                self._unknown.clear()
             except (KeepaliveError, OSError) as error:
-                if logged.is_new("sessions", str(error)):
-                    log.warning(f"Cannot read the sessions of local addresses: {error}")
+                what = "the use of the ports of local addresses is unknown"
+                self._unknown.report(
+                    Problem("diagnosis_failed", what, "", str(error), "see keepalive-ctl local-addresses"),
+                    f"Cannot read the sessions of local addresses: {error}",
+                )
             except Exception as error:
                 log.internal_error("local addresses' ports", error)
 
@@ -99,13 +104,14 @@ class PortUsageMonitor:
         before, self.usage = self.usage, usage
         self._log_addresses(usage.addresses)
         if usage.is_full and not before.is_full:
-            log.warning(
+            log.condition(
+                "conntrack_full",
                 f"conntrack has {usage.entries} of at most {usage.limit} entries: FULLNAT will have no new"
-                " connections: raise net.netfilter.nf_conntrack_max"
+                " connections: raise net.netfilter.nf_conntrack_max",
             )
         dropped = usage.failures.get("drop", 0)
         if self.dropped is not None and dropped > self.dropped:
-            log.warning(
+            log.event(
                 f"conntrack dropped {dropped - self.dropped} new connections in {CHECK_INTERVAL:g} s: no"
                 " local address had a port for them, or its table is full (keepalive-ctl local-addresses)"
             )
@@ -115,7 +121,8 @@ class PortUsageMonitor:
         for usage in addresses:
             if usage.ports_used_ratio >= PORTS_WARNING_RATIO and usage.address not in self.crowded:
                 self.crowded.add(usage.address)
-                log.warning(
+                log.condition(
+                    "local_address_full",
                     f"Local address {usage.address} has {usage.ports_used_ratio:.0%} of its ports to"
                     f" {usage.busiest} in use: add addresses to its local_address_group",
                     address=str(usage.address),

@@ -102,6 +102,7 @@ class SnatDataplane(Layer):
                 changed()
 
     async def close(self) -> None:
+        self._sysctls.keeper.close()
         await self.inner.close()
         if self._monitor is not None:
             asyncio.get_running_loop().remove_reader(self._monitor)

@@ -8,15 +8,14 @@ checked. Forwarding on single interfaces is enough.
 
 from __future__ import annotations
 
-import contextlib
 import errno
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.sysctls import SysctlKeeper
 from keepalive_py.net import Family
-from keepalive_py.system.atomic_write import write_setting
 
 CONNTRACK: Final = "net/ipv4/vs/conntrack"
 FORWARDING: Final = {Family.INET: "net/ipv4/ip_forward", Family.INET6: "net/ipv6/conf/all/forwarding"}
@@ -63,7 +62,7 @@ class FullnatSysctls:
     def __init__(self, namespace: str | None, *, with_ipvs: bool = True) -> None:
         self._with_ipvs = with_ipvs
         self._namespace = namespace
-        self._enabled_tracking = False
+        self.keeper = SysctlKeeper(namespace)
 
     def prepare(self, families: Collection[Family]) -> dict[Family, Refusal]:
         """Set what is ours to set, and return what these families still lack."""
@@ -86,29 +85,21 @@ class FullnatSysctls:
 
     def enable_tracking(self) -> Refusal | None:
         """Have conntrack follow the connections of IPVS, or return why that is impossible."""
-        value = self._read(CONNTRACK)
-        if not value:
+        if not self._read(CONNTRACK):
             return errno.EOPNOTSUPP, NO_CONNTRACK
-        if value == "0":
-            try:
-                self._write(CONNTRACK, "1")
-            except OSError as error:
-                return error.errno or errno.EIO, _hint(CONNTRACK)
-            self._enabled_tracking = True
-        return None
+        self.keeper.switch_on(CONNTRACK.removeprefix("net/"))
+        self.keeper.watch()
+        return next(
+            ((error.errno or errno.EIO, _hint(CONNTRACK)) for error in self.keeper.errors.values()), None
+        )
 
     def restore(self) -> None:
         """Undo `enable_tracking`, if it changed the setting."""
-        if self._enabled_tracking:
-            self._enabled_tracking = False
-            with contextlib.suppress(OSError):
-                self._write(CONNTRACK, "0")
+        if not self.keeper.is_idle:
+            self.keeper.switch_on()
 
     def _read(self, name: str) -> str:
         return run_in(self._namespace, lambda: read_sysctl(name))
-
-    def _write(self, name: str, value: str) -> None:
-        run_in(self._namespace, lambda: write_setting(f"/proc/sys/{name}", value))
 
 
 def _hint(name: str) -> str:

@@ -21,6 +21,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     select_destinations,
 )
 from keepalive_py.net import Protocol
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.holdings import (
     CLOSED_STATES,
     CLOSING_STATES,
@@ -56,6 +57,7 @@ from keepalive_py.sessions.replication.rules import FORGET_TIME
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
@@ -98,6 +100,7 @@ class Replicator:
         self._refused: set[Ends] = set()  # by a member that should keep them
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._copy_all = asyncio.Event()
+        self._copying = Condition()
         self._peers = [
             Peer(address, settings, connecting, self._on_entries, self._on_member_change)
             for address in settings.members
@@ -132,6 +135,7 @@ class Replicator:
         for peer in self._peers:
             peer.close()
         self._server.close()
+        self._copying.forget()
         await cancel_and_wait(self._tasks)
 
     def start_over(self) -> None:
@@ -180,7 +184,7 @@ class Replicator:
                 self._copy_again(disputed)
                 is_complete = not has_overflowed
                 if has_overflowed:
-                    log.warn_ratelimited(
+                    log.frequent_event(
                         "Session replication: the queue of conntrack events overflowed (too many new "
                         "connections, or too little CPU); copying all connections again"
                     )
@@ -316,8 +320,12 @@ class Replicator:
             self._copy_all.clear()
             try:
                 await self._copy_table(copies_too=copies_too)
+                self._copying.clear()
             except (KeepaliveError, OSError) as error:
-                log.warn_ratelimited(f"Session replication: {error}; trying again")
+                problem = Problem(
+                    "copies_missing", "cannot copy the connections", "", str(error), "see the log"
+                )
+                self._copying.report(problem, f"Session replication: {error}; trying again")
                 await asyncio.sleep(1)
                 self._copy_all.set()
 
@@ -392,4 +400,4 @@ class Replicator:
         try:
             send_resets([(ends, resets.pop(ends)) for resets in recent for ends in resets.keys() & found])
         except OSError as error:
-            log.warn_ratelimited(f"Session replication: cannot pass on a reset: {error.strerror}")
+            log.frequent_event(f"Session replication: cannot pass on a reset: {error.strerror}")

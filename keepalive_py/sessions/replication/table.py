@@ -33,6 +33,7 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.net import Protocol
+from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.holdings import (
@@ -43,8 +44,8 @@ from keepalive_py.sessions.replication.holdings import (
     Timeouts,
 )
 from keepalive_py.sessions.replication.pending import Events
-from keepalive_py.system import log
 from keepalive_py.system.atomic_write import read_setting
+from keepalive_py.system.conditions import Condition
 
 UPDATE_GROUP, DESTROY_GROUP = 1 << 1, 1 << 2  # NFNLGRP_CONNTRACK_UPDATE and _DESTROY as a mask
 EVENT_QUEUE_BYTES: Final = 64 << 20  # about a second of 50,000 new connections
@@ -54,6 +55,7 @@ EVENT_BATCH_SIZE, LOG_BATCH_SIZE = 1000, 50  # datagrams that take about 3 ms
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
+REFUSAL_TIME: Final = 10.0  # s; a member offers a refused copy again much sooner
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
 
@@ -65,6 +67,7 @@ class ConnectionTable:
         """Subscribe to the events. Raises OSError."""
         self.timeouts = _read_timeouts()
         self._offsets: dict[Ends, bytes] = {}
+        self._refusals = Condition()
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
         self._events = NetlinkSocket(
             NETLINK_NETFILTER, groups=UPDATE_GROUP | DESTROY_GROUP, queue=EVENT_QUEUE_BYTES
@@ -198,8 +201,10 @@ class ConnectionTable:
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
         for number in set(errors.values()) - {errno.EEXIST}:
-            hint = "; raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else ""
-            log.warn_ratelimited(f"Session replication: cannot keep copies: {os.strerror(number)}{hint}")
+            remedy = "raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else "see the log"
+            what, reason = "cannot keep copies", os.strerror(number)
+            problem = Problem("copies_missing", what, "Session replication", reason, remedy)
+            self._refusals.report(problem, lasts=REFUSAL_TIME)
         failed = {records[i * length : (i + 1) * length]: errors[i] == errno.EEXIST for i in errors}
         return [each for each in failed if failed[each]], [each for each in failed if not failed[each]]
 

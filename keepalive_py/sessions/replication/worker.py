@@ -8,10 +8,10 @@ import gc
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
@@ -21,15 +21,14 @@ from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
-from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import Channel, run_worker
 
 STATUS_INTERVAL: Final = 0.5  # s
 # A node may see one direction of a connection, so its TCP windows cannot be checked.
-BE_LIBERAL: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
+BE_LIBERAL: Final = "netfilter/nf_conntrack_tcp_be_liberal"
 # IPVS passes its connections to conntrack. This stays enabled, because FULLNAT may have come to need it.
-TRACKING: Final = Path("/proc/sys/net/ipv4/vs/conntrack")
+TRACKING: Final = "ipv4/vs/conntrack"
 
 
 async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
@@ -58,9 +57,11 @@ async def replicate(
         with contextlib.ExitStack() as stack:
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
             kernel.keep(rules.table(settings))  # which loads conntrack, too
-            write_setting(str(BE_LIBERAL), "1")
-            if is_ipvs_loaded():
-                write_setting(str(TRACKING), "1")
+            switches = stack.enter_context(contextlib.closing(sysctls.SysctlKeeper()))
+            switches.switch_on(BE_LIBERAL, *([TRACKING] if is_ipvs_loaded() else []))
+            for error in switches.errors.values():
+                raise error
+            switches.watch()
             replicator = Replicator(
                 settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
             )
@@ -88,7 +89,7 @@ async def replicate(
 
 
 def is_ipvs_loaded() -> bool:
-    return TRACKING.exists()
+    return bool(sysctls.read(TRACKING))
 
 
 async def delete_connections(virtual: Collection[bytes]) -> None:

@@ -86,7 +86,11 @@ class AddressWriter:
         stuck = {place for place, number in errors.items() if number not in ABSENT}
         for place in stuck - self.stuck:
             address = str(ip_address(place[1]))
-            log.warning(f"Cannot remove {address}: {os.strerror(errors[place])}; retrying", address=address)
+            log.condition(
+                "vrrp_host_refused",
+                f"Cannot remove {address}: {os.strerror(errors[place])}; retrying",
+                address=address,
+            )
         self.stuck = stuck
         await self._kernel.refresh()
         self.take_missing()
@@ -102,8 +106,10 @@ class AddressWriter:
                 self.held[place] = goal.options
                 self._announced.pop(place, None)
             elif number != self.refused.get(place):
-                log.warning(
-                    f"Cannot add {goal}: {os.strerror(number)}; retrying", address=str(goal.value.address)
+                log.condition(
+                    "vrrp_host_refused",
+                    f"Cannot add {goal}: {os.strerror(number)}; retrying",
+                    address=str(goal.value.address),
                 )
         self.refused = {
             place: number for place, number in self.refused.items() if place not in wanted

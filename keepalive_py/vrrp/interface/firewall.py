@@ -11,8 +11,10 @@ matched with their interface.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import socket
+from collections.abc import Collection
 from ipaddress import ip_address
 from typing import Final
 
@@ -22,8 +24,8 @@ from keepalive_py.kernel.codecs.nft_objects import INPUT, MEMBER, OUTPUT, Chain,
 from keepalive_py.kernel.codecs.nftables import LENGTH, NFPROTO
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Family
-from keepalive_py.system import log
-from keepalive_py.system.log import LogOnce
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
 from keepalive_py.vrrp.interface.wanted import Filters
 
 NO_NF_TABLES = (errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
@@ -38,7 +40,8 @@ class Firewall:
 
     def __init__(self) -> None:
         self.tables: dict[tuple[str, Family], NamedTable] = {}
-        self._logged = LogOnce()
+        self._condition = Condition()
+        self._reduced: set[tuple[str, Family]] = set()  # tables whose rules for VMACs were refused
 
     def close(self) -> None:
         while self.tables:
@@ -52,22 +55,41 @@ class Firewall:
                 filters.vmacs if family is Family.INET else filters.vmacs6,
             )
             is_needed = any(plain.elements.values())
+            self._reduced.discard((name, family))
             if not vmacs or not self._keep(
                 name, family, _silent(family, filters), "switches may learn a VMAC"
             ):
+                self._reduced.update([(name, family)] if vmacs else ())
                 effect = "no_accept has no effect" if is_needed else "a table may stay"
                 self._keep(name, family, plain if is_needed else Objects(), effect)
 
+    def remove_stale(self, name: str, addresses: Collection[bytes]) -> None:
+        """Remove an unneeded table that drops one of our addresses: a saved ruleset has brought
+        it back. One with other addresses may be another daemon's."""
+        for family in (each for each in Family if (name, each) not in self.tables):
+            with (
+                contextlib.suppress(KeepaliveError, OSError),  # as without nf_tables
+                contextlib.closing(NamedTable(name, family=NFPROTO[family])) as table,
+            ):
+                dropped = {
+                    key[: LENGTH[family]] for each in (VIPS, LINK_LOCAL) for key in table.elements(each)
+                }
+                if not dropped.isdisjoint(addresses):
+                    self._keep(name, family, Objects(), "a table may stay")
+
     def repair(self) -> None:
         """Write again what another program has changed."""
-        for table in self.tables.values():
+        for key, table in self.tables.items():
             try:
                 table.repair()
             except (KeepaliveError, OSError) as error:
-                self._warn(error, "its filters are not repaired")
+                if all(each.where != _title(*key) for each in self._condition.problems):
+                    self._report(*key, error, "its filters are not repaired")
+            else:
+                self._clear(*key)
 
     def _keep(self, name: str, family: Family, wanted: Objects, effect: str) -> bool:
-        """Log an error with its effect, and return False. A kernel without nf_tables has nothing to clean
+        """Report an error with its effect, and return False. A kernel without nf_tables has nothing to clean
         up."""
         try:
             if (name, family) not in self.tables:
@@ -77,16 +99,28 @@ class Firewall:
         except (KeepaliveError, OSError) as error:
             is_absent = isinstance(error, FeatureMissing) or getattr(error, "errno", 0) in NO_NF_TABLES
             if wanted.chains or not is_absent:
-                self._warn(error, effect)
-            return False
+                self._report(name, family, error, effect)
+                return False
         finally:
             if not wanted.chains and (name, family) in self.tables:
                 self.tables.pop((name, family)).close()
+        self._clear(name, family)
         return True
 
-    def _warn(self, error: Exception, effect: str) -> None:
-        if self._logged.is_new(effect):
-            log.warning(f"VRRP: {error}: {effect}")
+    def _report(self, name: str, family: Family, error: Exception, effect: str) -> None:
+        remedy = (
+            "use a kernel with nf_tables, and for a VMAC with CONFIG_NFT_DUP_IPV4 and CONFIG_NFT_DUP_IPV6"
+        )
+        problem = Problem("vrrp_filter_missing", effect, _title(name, family), str(error), remedy)
+        self._condition.report(problem, f"VRRP: {error}: {effect}")
+
+    def _clear(self, name: str, family: Family) -> None:
+        if (name, family) not in self._reduced:
+            self._condition.clear(_title(name, family))
+
+
+def _title(name: str, family: Family) -> str:
+    return f"nftables table {'ip' if family is Family.INET else 'ip6'} {name}"
 
 
 def _dropping(family: Family, filters: Filters) -> Objects:

@@ -7,7 +7,6 @@ continues after each SLICE, because adverts go out of the same loop.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import socket
 import time
@@ -17,16 +16,14 @@ from typing import Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_NOARP
 from keepalive_py.kernel.interface_table import InterfaceTable
+from keepalive_py.kernel.neighbours import is_router_on, send_frame
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.system import log
-from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.wire.gratuitous import encode_gratuitous
 
 SLICE: Final = 0.001  # s of sending in one turn of the event loop
 FULL_QUEUE_DELAY: Final = 0.001  # s until the next attempt if the interface cannot take more frames
-FORWARDING: Final = "/proc/sys/net/ipv6/conf/{}/forwarding"
 ETHERNET_ADDRESS_LENGTH: Final = 6
-ETHERTYPE: Final = slice(12, 14)  # of an Ethernet frame
 
 _encode = functools.lru_cache(maxsize=4096)(encode_gratuitous)  # each frame is sent several times
 
@@ -103,10 +100,10 @@ class _Lane:
             self.queue.clear()
             return
         try:
-            await self._send_all(link.hardware_address, _forwards_ipv6(self.interface))
+            await self._send_all(link.hardware_address, is_router_on(self.interface))
         except OSError as error:
             self.queue.clear()
-            log.warn_ratelimited(
+            log.frequent_event(
                 f"Cannot send gratuitous ARP on {self.interface}: {error.strerror}", interface=self.interface
             )
 
@@ -117,7 +114,7 @@ class _Lane:
             entry = _, address = next(iter(self.queue))
             frame = _encode(address, hardware_address, is_router=is_router)
             try:
-                channel.sendto(frame, (self.interface, int.from_bytes(frame[ETHERTYPE], "big")))
+                send_frame(channel, self.interface, frame)
             except BlockingIOError:
                 await asyncio.sleep(FULL_QUEUE_DELAY)
                 continue
@@ -129,10 +126,3 @@ class _Lane:
             elif time.monotonic() >= pause:
                 await asyncio.sleep(0)
                 pause = time.monotonic() + SLICE
-
-
-def _forwards_ipv6(interface: str) -> bool:
-    """Tell whether this host is a router for the neighbours on the interface (RFC 4861 section 4.4)."""
-    with contextlib.suppress(OSError):
-        return read_setting(FORWARDING.format(interface)) == "1"
-    return False

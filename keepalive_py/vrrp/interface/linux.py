@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Any, Final
 
 from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST
 from keepalive_py.kernel.codecs.rtnetlink import (
     AddressChange,
@@ -58,7 +59,8 @@ class LinuxKernel:
         self.gratuitous = GratuitousSender(self.table)
         self._thread = Rtnetlink()
         self._firewall = Firewall()
-        self._keeping: asyncio.Task[None] | None = None
+        self._keeping: dict[str, asyncio.Task[None]] = {}
+        self._unchecked_table = ""  # for stale filters, once for each configuration
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._routes: NetlinkSocket | None = None
         self._announcements: AnnouncementReader | None = None
@@ -75,6 +77,7 @@ class LinuxKernel:
         return self.record.load(self.table)
 
     def configure(self, settings: InterfaceSettings) -> None:
+        self._unchecked_table = settings.nftables_table
         self.gratuitous.intervals = {
             Family.INET: dict(settings.garp_intervals),
             Family.INET6: dict(settings.na_intervals),
@@ -89,8 +92,8 @@ class LinuxKernel:
             asyncio.get_running_loop().add_reader(self._routes, self._read_routes, self._routes)
 
     def close(self) -> None:
-        if self._keeping is not None:
-            self._keeping.cancel()
+        for task in self._keeping.values():
+            task.cancel()
         if self._routes is not None:
             asyncio.get_running_loop().remove_reader(self._routes)
             self._routes.close()
@@ -107,16 +110,29 @@ class LinuxKernel:
     async def save(self, claims: Claims) -> None:
         self.record.claims = claims
         await self._thread.run(self.record.save)
+        self._keep_record()
 
     async def write_filters(self, table: str, filters: Filters) -> None:
         await self._thread.run(self._firewall.write, table, filters)
-        if self._firewall.tables and (self._keeping is None or self._keeping.done()):
-            self._keeping = asyncio.get_running_loop().create_task(self._keep_filters(), name="filters")
+        self._keep("filters", self._firewall.repair, REPAIR_INTERVAL, lambda: not self._firewall.tables)
 
-    async def _keep_filters(self) -> None:
-        while self._firewall.tables:
-            await asyncio.sleep(REPAIR_INTERVAL)
-            await self._thread.run(self._firewall.repair)
+    def _keep_record(self) -> None:
+        def is_idle() -> bool:
+            return self.record.sysctls.is_idle and not self.record.unsaved.problems
+
+        self._keep("sysctls", self.record.repair, sysctls.CHECK_INTERVAL, is_idle)
+
+    def _keep(self, name: str, repair: Callable[[], None], every: float, is_idle: Callable[[], bool]) -> None:
+        """Repeat a repair in the thread, until there is nothing to keep."""
+
+        async def repeat() -> None:
+            while not is_idle():
+                await asyncio.sleep(every)
+                with log.guard(f"the {name} of VRRP"):
+                    await self._thread.run(repair)
+
+        if not is_idle() and (name not in self._keeping or self._keeping[name].done()):
+            self._keeping[name] = asyncio.get_running_loop().create_task(repeat(), name=name)
 
     def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
         self.gratuitous.send(owner, interface, addresses)
@@ -130,6 +146,9 @@ class LinuxKernel:
     # ------------------------------------------------------------ addresses
 
     async def prepare(self, addresses: Addresses) -> None:
+        if addresses and (table := self._unchecked_table):
+            self._unchecked_table = ""
+            await self._thread.run(self._firewall.remove_stale, table, {place[1] for place in addresses})
         self._additions = {place: known for place, known in self._additions.items() if place in addresses}
         for number, (place, wanted) in enumerate(addresses.items(), 1):
             self._addition(place, wanted)
@@ -190,7 +209,7 @@ class LinuxKernel:
         try:
             return execute_messages(self._channel, messages)
         except (KeepaliveError, OSError) as error:
-            log.warn_ratelimited(f"Cannot change addresses: {error}")
+            log.frequent_condition("vrrp_host_refused", f"Cannot change addresses: {error}")
             return dict.fromkeys(range(len(messages)), errno.ENOBUFS)
 
     # ------------------------------------------------------------ routes and rules
@@ -214,9 +233,11 @@ class LinuxKernel:
     # ------------------------------------------------------------ links
 
     async def change_links(self, changes: LinkChanges) -> dict[str, int]:
-        if not any(changes) and not self.record.originals:
+        if not any(changes) and not self.record.originals and self.record.sysctls.is_idle:
             return {}
-        return await self._thread.run(self._change_links, changes)
+        errors = await self._thread.run(self._change_links, changes)
+        self._keep_record()
+        return errors
 
     def _change_links(self, changes: LinkChanges) -> dict[str, int]:
         results = {entry.name: _change_link("del", index=entry.ifindex) for entry in changes.deleted}

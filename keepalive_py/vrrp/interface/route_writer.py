@@ -25,6 +25,7 @@ class RouteWriter:
     def __init__(self, kernel: Kernel) -> None:
         self.possible: dict[Route, None] = {}
         self.failed: dict[Route, int] = {}
+        self._texts: dict[Route, tuple[str, str]] = {}
         self._kernel = kernel
         self._confirmed: set[Route] = set()  # since the last event
         self._expected: set[Route] = set()  # only another program can have deleted these
@@ -81,8 +82,14 @@ class RouteWriter:
                 self.failed.pop(route, None)
         return lost
 
+    def failures(self) -> Iterable[tuple[str, str]]:
+        """Return what has failed, each with its reason."""
+        self._texts = {route: self._texts[route] for route in self.failed}
+        return self._texts.values()
+
     def _fail(self, route: Route, number: int, action: str) -> None:
         if self.failed.get(route) != number:
             reason = "no such interface or table" if number == errno.ENODEV else os.strerror(number)
-            log.warning(f"Cannot {action}: {reason}; retrying")
+            self._texts[route] = f"cannot {action}", reason
+            log.condition("vrrp_host_refused", f"Cannot {action}: {reason}; retrying")
         self.failed[route] = number

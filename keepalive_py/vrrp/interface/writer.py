@@ -7,20 +7,22 @@ one moment. Whatever happens while it waits for the kernel causes another pass.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from ipaddress import ip_address
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.kernel.interface_table import Changes
 from keepalive_py.net import Address, Family
-from keepalive_py.system import log
+from keepalive_py.problem import Problem, merged
+from keepalive_py.system import keeper, log
 from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, InterfaceSettings
 from keepalive_py.vrrp.interface.address_writer import AddressWriter, is_up
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.interface.route_writer import RouteWriter
 from keepalive_py.vrrp.interface.routing import Item, describe
 from keepalive_py.vrrp.interface.virtual_links import LinkChanges, LinkPlan
-from keepalive_py.vrrp.interface.wanted import STATIC, VRRP_MARK, Claims, Filters, Layout
+from keepalive_py.vrrp.interface.wanted import LINKS, STATIC, VRRP_MARK, Claims, Filters, Layout
 
 
 class Writer:
@@ -50,6 +52,7 @@ class Writer:
         self._link_errors: dict[str, int] = {}
         self._filters = Filters()
         self._checks_filters = True
+        self._keeper = keeper.current()
 
     def inherit(self, claims: Claims) -> None:
         """Take over what a previous process may have left."""
@@ -119,6 +122,24 @@ class Writer:
             await self._save(Claims(links, addresses, routes, layout.claims.tables))
         if layout.settings is self.settings:
             self.faults = self._find_faults(layout)
+            self._keeper.hold(self, merged(self._find_problems(layout)))
+
+    def _find_problems(self, layout: Layout) -> Iterator[Problem]:
+        """Each was logged when it began. What is the fault of an instance is reported as that."""
+        own = {each.interface for each in self.settings.instances}.union(self.plan.by_name)
+        for name in sorted(layout.missing - own):
+            what, remedy = "its addresses and routes are not set", "create the interface, or correct its name"
+            yield Problem("vrrp_interface_missing", what, name, "there is no such interface", remedy)
+        failures = list(self.routes.failures())
+        failures += ((f"cannot remove {ip_address(place[1])}", "") for place in sorted(self.addresses.stuck))
+        for place, number in self.addresses.refused.items():
+            goal = layout.everything.addresses.get(place)
+            if goal and (goal.owner in (STATIC, LINKS) or goal.owner not in self.faults):
+                failures.append((f"cannot add {goal}", os.strerror(number)))
+        for name in sorted(self._link_errors.keys() - own):
+            failures.append((f"cannot remove the interface {name}", os.strerror(self._link_errors[name])))
+        for what, reason in failures:
+            yield Problem("vrrp_host_refused", what, "", reason, "correct the line, or the host's network")
 
     async def _save(self, claims: Claims) -> None:
         self.claims = claims
@@ -134,8 +155,10 @@ class Writer:
         await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
         errors = await self._change_links(changes)
         for name, number in errors.items() - self._link_errors.items():
-            log.warning(
-                f"Cannot set up the interface {name}: {os.strerror(number)}; retrying", interface=name
+            log.condition(
+                "vrrp_host_refused",
+                f"Cannot set up the interface {name}: {os.strerror(number)}; retrying",
+                interface=name,
             )
         self._link_errors = errors
         await self.kernel.refresh()
@@ -162,7 +185,8 @@ class Writer:
             return self.layout
         layout = Layout(plan, indexes, link_locals)
         for name in layout.missing - self.layout.missing:
-            log.warning(
+            log.condition(
+                "vrrp_interface_missing",
                 f"There is no interface {name}: its addresses and routes are set when it appears",
                 interface=name,
             )

@@ -14,6 +14,7 @@ from keepalive_py.dataplane import switches
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.health import override
+from keepalive_py.kernel import sysctls
 
 A, B = "10.1.0.1", "10.1.0.2"
 TWO = virtual_server(A, B)
@@ -115,7 +116,7 @@ async def test_a_switch_that_cannot_be_set_is_a_problem_and_no_complete_drain(st
     def refuse(*_):
         raise OSError(errno.EROFS, "Read-only file system")
 
-    monkeypatch.setattr(switches, "_switch", refuse)
+    monkeypatch.setattr(sysctls, "write", refuse)
     rig = await start(virtual_server(A, B, more="persistence_timeout 60"))
     rig.balancer.flow_expiry._is_active = True
     await give(rig, "drain", A)

@@ -405,6 +405,7 @@ async def test_refused_local_addresses_are_no_change_by_another_program(
     monkeypatch.setattr(ipvs_socket, "GenericNetlink", StockKernel)
     monkeypatch.setattr(snat, "SnatTable", NoNat)
     monkeypatch.setattr(FullnatSysctls, "_read", lambda *_: "1")
+    monkeypatch.setattr("keepalive_py.kernel.sysctls.read", lambda _: "1")
     plane = FullnatSnatDataplane()
     await plane.open()
     service = Service(KEY, "rr")
@@ -439,7 +440,7 @@ def test_missing_settings_are_named_and_not_changed(
     settings: dict[str, str], words: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FullnatSysctls, "_read", lambda _, name: settings.get(name, ""))
-    monkeypatch.setattr(FullnatSysctls, "_write", lambda *_: pytest.fail("a setting was changed"))
+    monkeypatch.setattr("keepalive_py.kernel.sysctls.write", lambda *_: pytest.fail("a setting was changed"))
 
     assert FullnatSysctls(None).unmet_requirements([Family.INET]) == words
     assert FullnatSysctls(None).unmet_requirements([]) == []

@@ -3,6 +3,7 @@
 import pytest
 
 from keepalive_py.errors import FeatureMissing
+from keepalive_py.system import log
 from keepalive_py.vrrp.interface import firewall
 
 
@@ -20,6 +21,6 @@ def test_only_what_was_asked_for_is_missed(dropped, vmacs, effects, monkeypatch)
 
     lines = []
     monkeypatch.setattr(firewall, "NamedTable", missing)
-    monkeypatch.setattr(firewall.log, "warning", lambda text, **_: lines.append(text))
+    monkeypatch.setattr(log, "warning", lambda text, **_: lines.append(text))
     firewall.Firewall().write("keepalived", firewall.Filters(dropped, vmacs))
     assert [line.rpartition(": ")[2] for line in lines] == effects

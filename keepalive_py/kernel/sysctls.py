@@ -1,0 +1,166 @@
+"""The keeper of the sysctls that we need: it sets them, sets them again when a program such as
+`sysctl --system` changes them, and gives the host its values back.
+
+Names are paths below /proc/sys/net.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.rtnetlink import encode_link_setting
+from keepalive_py.kernel.links import execute_messages
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.atomic_write import read_setting, write_setting
+from keepalive_py.system.conditions import Condition
+
+ROOT: Final = "/proc/sys/net"
+CHECK_INTERVAL: Final = 2.0  # s
+
+Wanted = Callable[[], Mapping[str, str]]
+
+
+class SysctlKeeper:
+    """The settings of one feature. The calls block, and must not interleave.
+
+    `originals` has the host's values of those that we have changed. `save` is called before a setting
+    is changed and after one is restored, so that the next process can go on. `errors` has the refusals."""
+
+    def __init__(self, namespace: str | None = None, save: Callable[[], object] = lambda: None) -> None:
+        self.namespace = namespace
+        self.originals: dict[str, str] = {}
+        self.errors: dict[str, OSError] = {}
+        self._save = save
+        self._wanted: Wanted = dict
+        self._in_force: dict[str, str] = {}
+        self._condition = Condition()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._in_force or self.errors)
+
+    def original(self, name: str) -> str:
+        """Return the value that the host would have without us. Only a `Wanted` may call it."""
+        return self.originals.get(name) or read(name)
+
+    def require(self, wanted: Wanted) -> None:
+        """Set what `wanted` returns, now and at each `repair`, and restore all others."""
+        self._wanted = wanted
+        self.repair()
+
+    def switch_on(self, *names: str) -> None:
+        """Require that just these are not 0."""
+        self.require(lambda: {name: self.original(name).lstrip("0") or "1" for name in names})
+
+    def repair(self) -> None:
+        """Raises FeatureMissing if the namespace cannot be entered."""
+        self._condition.set(run_in(self.namespace, self._write))
+
+    def watch(self) -> None:
+        """Call `repair` at intervals in the event loop, for as long as any setting is required."""
+        if self._timer is None and not self.is_idle:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._on_timer)
+
+    def close(self) -> None:
+        """Leave the settings as they are."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+        self._condition.forget()
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        with log.guard("the sysctls"):
+            self.repair()
+        self.watch()
+
+    def _write(self) -> list[Problem]:
+        before, found = dict(self.originals), {name: read(name) for name in self._in_force}
+        foreign = {name: value for name, value in found.items() if value not in ("", self._in_force[name])}
+        self.originals.update(foreign)
+        wanted = self._wanted()
+        found |= {name: read(name) for name in wanted.keys() - found.keys()}
+        differing = [name for name, value in wanted.items() if found[name] != value]
+        self.originals = {name: found[name] for name in differing if found[name]} | self.originals
+        if self.originals != before:
+            self._save()
+        self.errors = {}
+        for _ in range(
+            2 if differing else 0
+        ):  # a new value of `default` changes interfaces that were never set
+            for name, value in wanted.items():
+                if read(name) != value:
+                    self._try(name, value)
+        self._in_force = {name: value for name, value in wanted.items() if name not in self.errors}
+        for name in sorted(set(differing).intersection(foreign, self._in_force)):
+            log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
+        self._restore([name for name in reversed(self.originals) if name not in wanted])
+        values = {**self.originals, **wanted}
+        return [
+            _refusal(name, values[name], error)
+            for name, error in self.errors.items()
+            if not isinstance(
+                error, FileNotFoundError
+            )  # the interface is gone, or the kernel has no use for it
+        ]
+
+    def _restore(self, names: list[str]) -> None:
+        for name in names:
+            if read(name) not in ("", self.originals[name]):
+                self._try(name, self.originals[name])
+            if name not in self.errors:
+                del self.originals[name]
+        if any(name not in self.errors for name in names):
+            self._save()
+
+    def _try(self, name: str, value: str) -> None:
+        try:
+            write(name, value)
+        except OSError as error:
+            self.errors[name] = error
+
+
+def dotted(name: str) -> str:
+    """Return the name for sysctl(8), which has a slash for a dot in the name of an interface."""
+    return "net." + name.translate(str.maketrans("/.", "./"))
+
+
+def read(name: str) -> str:
+    """Return the value, or "" if this kernel or the interface does not have it."""
+    try:
+        return " ".join(read_setting(f"{ROOT}/{name}").split())
+    except OSError:
+        return ""
+
+
+def write(name: str, value: str) -> None:
+    """Raises OSError."""
+    try:
+        write_setting(f"{ROOT}/{name}", value)
+    except OSError as error:
+        if isinstance(error, FileNotFoundError) or not _write_by_netlink(name, value):
+            raise
+
+
+def _write_by_netlink(name: str, value: str) -> bool:
+    """Change a setting of an interface without /proc/sys, which is read-only in a container."""
+    *_, interface, setting = name.split("/")
+    with contextlib.suppress(KeyError, KeepaliveError, OSError, ValueError):
+        message = encode_link_setting(socket.if_nametoindex(interface), setting, int(value))
+        with NetlinkSocket(NETLINK_ROUTE) as channel:
+            return not execute_messages(channel, [message])
+    return False
+
+
+def _refusal(name: str, value: str, error: OSError) -> Problem:
+    remedy = f"sysctl -w '{dotted(name)}={value}'"
+    return Problem("sysctl_not_set", f"cannot set it to {value}", dotted(name), error.strerror or "", remedy)
