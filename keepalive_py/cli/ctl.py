@@ -38,6 +38,7 @@ FILES = (
     "daemon.reload",
     "daemon.version",
     "takeover",
+    "clean_up",
     "register",
     "token",
     "daemon.overrides",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from keepalive_py.config.blocks.global_defs.ipvs import IpvsSettings
 from keepalive_py.config.blocks.global_defs.monitoring import MonitoringSettings
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -10,6 +12,9 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, without_vrrp
 from keepalive_py.dataclasses import fields, replace
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs.nftables import TABLE
+from keepalive_py.kernel.nft_socket import NfTables
 from keepalive_py.system.state_directory import state_directory
 
 __all__ = ["is_vrrp_only", "starts_vrrp_only"]
@@ -35,9 +40,20 @@ def is_vrrp_only(config: Config, options: Options) -> bool:
     )
 
 
+def _has_balancer_tables() -> bool:
+    """A saved ruleset can bring them back long after the last virtual server has gone."""
+    try:
+        with contextlib.closing(NfTables()) as kernel:
+            return any(name.startswith(TABLE) for name in kernel.table_flags())
+    except (KeepaliveError, OSError):
+        return False
+
+
 def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
     """The configuration that ran last counts, too: what it has left on the host must be undone."""
     if loaded.config is None or not is_vrrp_only(loaded.config, options):
+        return False
+    if options.serve_checkers and not loaded.config.global_defs.instance and _has_balancer_tables():
         return False
     generations = Generations(state_directory(options, read_only=True))
     last = generations.newest()

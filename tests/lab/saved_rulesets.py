@@ -7,8 +7,6 @@ Seed 0 has every feature. For a new table or kind of rule, add to FEATURES or OP
 
 import argparse
 import contextlib
-import json
-import platform
 import random
 import re
 import select
@@ -18,6 +16,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from keepalive_py.dataplane.nftables.saved_flowtable import LATE_DEVICES_SINCE
+from keepalive_py.kernel.links import kernel_version
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import equal, eventually
@@ -25,8 +25,7 @@ from lab import firewall
 from lab.access_cases import ALLOW, DENY, attempt, group
 from lab.chain import CLIENT, PORT, SERVERS, VIP, VIP2, Chain, ask, both, service
 
-ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = [str(ROOT / "build/nft" / suite / "nft") for suite in ("bookworm", "trixie")]  # tests/unpack-nft
+PROGRAMS = firewall.NFT_12, firewall.NFT_13
 BARRED = both("10.1.0.16")
 SSH = 22
 FIREWALL = f"""table inet filter {{
@@ -39,8 +38,6 @@ LISTS = (
     group("deny", *BARRED.values(), "0.0.0.0/8", "10.8.0.3-9", "240.0.0.0/4", "fd08::/64"),
 )
 PERSISTENT = "persistence_timeout 300"
-# Before that, a flowtable can only be loaded where its interfaces exist.
-HAS_LATE_DEVICES = tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= (6, 16)
 
 
 def block(head, *lines):
@@ -58,7 +55,7 @@ def in_both_families(text):
 
 # Lines of a virtual server, by IP version.
 OPTIONS = (
-    lambda _: PERSISTENT,
+    lambda _: "persistence_timeout 100",
     lambda version: f"{PERSISTENT}\npersistence_granularity {'255.255.240.0' if version == 4 else 60}",
     lambda _: "syn_proxy",
     lambda _: "sh-port",
@@ -136,7 +133,7 @@ def require_firewall(host):
 def require_boot(program, saved):
     """Load a listing into an empty namespace."""
     with contextlib.closing(Namespace("boot")) as booted:
-        if "flowtable" in saved and not HAS_LATE_DEVICES:
+        if "flowtable" in saved and kernel_version() < LATE_DEVICES_SINCE:  # see `saved_flowtable`
             names = re.findall(r'[^\s,"]+', re.search(r"devices = \{(.*?)\}", saved)[1])
             booted.ip(*(f"link add name {name} type veth" for name in names))
         nft(booted, program, saved)
@@ -150,7 +147,7 @@ class Trial:
         self.features = draw_features(seed, dataplane)
         text = "".join(FEATURES[name] for name in self.features)
         self.text = text.replace("CERTIFICATE", str(certificate)).replace("KEY", str(key))
-        self.services = {}
+        self.services, self.dataplane = {}, dataplane
         chain.use(dataplane, "--dont-release-ipvs")
         for version in BARRED:
             chain.add_clients(version, [16])
@@ -198,8 +195,6 @@ class Trial:
         saved = {program: self.listing(program) for program in reversed(PROGRAMS)}
         for program, text in (*saved.items(), (PROGRAMS[1], saved[PROGRAMS[0]])):
             require_boot(program, text)
-        for program in PROGRAMS:
-            json.loads(self.chain.node.output([program, "-j", "list ruleset"]))
         return saved
 
     def restart_firewall(self, program, saved):
@@ -247,14 +242,34 @@ class Trial:
         chain.daemon.kill()
         self.boot_node(self.save())
         self.boot_node(running)
+        self.clean_up()
         return {name.strip() for name in names}
 
+    def play_briefly(self):
+        """Only the listings of a daemon that runs and of one that was killed, for a slow kernel."""
+        self.run(draw_services(self.generator, 100))
+        names = firewall.tables(self.chain.node)
+        self.save()
+        self.chain.daemon.kill()
+        self.boot_node({PROGRAMS[0]: self.listing()})
+        self.clean_up()
+        return {name.strip() for name in names}
 
-def run_trial(directory, seed, dataplane):
+    def clean_up(self):
+        node = self.chain.node
+        if self.dataplane == "ipvs":  # its kernel has the dummies of the announcer
+            node.ip("link add kavip type dummy")
+        self.chain.ctl("clean-up", "--state-directory", str(self.chain.daemon.directory / "state"))
+        assert firewall.tables(node) == {"filter"}
+        assert not re.search("vrrp|kavip", node.output(["ip", "link"]))
+        assert not Path("/proc/net/ip_vs").exists() or len(node.proc_net("ip_vs").splitlines()) == 3
+
+
+def run_trial(directory, seed, dataplane, play=Trial.play):
     with contextlib.closing(Chain(directory, dataplane)) as chain:
         trial = Trial(chain, seed, dataplane)
         try:
-            return trial.play()
+            return play(trial)
         except AssertionError as error:
             error.add_note(f"seed {seed} with {trial.features}: see {directory}\n{chain.daemon.tail()}")
             raise

@@ -1,0 +1,165 @@
+"""Removes what a daemon has left in this network namespace, after a kill or a stop that kept the table.
+
+Addresses go first, because they attract clients, and the access lists go last. Every nftables table whose
+name begins with `keepalive_py` is found by that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from keepalive_py.client_address.ebpf.inserter import OptionInserter
+from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane import IPVS, NFTABLES
+from keepalive_py.dataplane.access.table import guarded_services
+from keepalive_py.dataplane.fullnat import local_addresses
+from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
+from keepalive_py.dataplane.kernel_settings import KernelSettings, recorded_dataplane
+from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
+from keepalive_py.dataplane.service_ownership import owned_before, remember_owned
+from keepalive_py.dataplane.switches import IpvsSwitches
+from keepalive_py.dataplane.table_managers import OURS, Manager, find_managers, processes
+from keepalive_py.errors import ConflictError, KeepaliveError, KernelError
+from keepalive_py.kernel import address_ownership, nft_inventory
+from keepalive_py.kernel.address_placement import AddressPlacement
+from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL
+from keepalive_py.kernel.links import Rtnetlink, iproute
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.node import bound_addresses
+from keepalive_py.plan.steps import DeleteService
+from keepalive_py.system import identity, keeper
+from keepalive_py.system.listeners import is_trusted
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.vrrp.actions import InterfaceSettings
+from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
+from keepalive_py.vrrp.interface.linux import LinuxKernel
+
+__all__ = ["clean_up"]
+
+ADDRESS_RECORDS: Final = {
+    address_ownership.FILE.name: VIRTUAL,
+    bound_addresses.FILE: bound_addresses.MARK,
+    local_addresses.FILE: LOCAL,
+}
+PROGRAMS: Final = frozenset((OURS, "keepalive_py", identity.KEEPALIVED))
+DUMMIES: Final = ("kavip", "kadrain", "kahold", LOCAL_INTERFACE)
+
+
+async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[str]:
+    """Return the failures. Raises ConflictError while a daemon may use these things."""
+    for manager in (*find_managers(), *_other_daemons()):
+        raise ConflictError(f"{manager} runs in this network namespace: stop it first; nothing was removed")
+    failures = []
+    for step in (_vrrp, _addresses, _services, _settings):
+        try:
+            async for line in step(state):
+                tell(line)
+        except (KeepaliveError, OSError) as error:
+            failures.append(str(error))
+    return failures + [str(problem) for problem in keeper.current().problems()]
+
+
+def _other_daemons() -> Iterator[Manager]:
+    """Yield those that may only run VRRP."""
+    found = [Manager(each.name, each.main_pid) for each in processes()]
+    for entry in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # the process has ended
+            words = (entry / "cmdline").read_text(errors="replace").split("\0")
+            is_named = not PROGRAMS.isdisjoint(map(os.path.basename, words[:4]))
+            if is_named and identity.catches_our_signal(int(entry.name)) and is_trusted(entry.stat().st_uid):
+                found.append(Manager(OURS, int(entry.name)))
+    for each in found:
+        with contextlib.suppress(OSError):
+            if os.path.samefile(f"/proc/{each.pid}/net/netlink", thread_net() / "netlink"):
+                yield each
+
+
+async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
+    kernel = LinuxKernel(state.path)
+    interfaces = HostInterfaces(lambda event: None, kernel)
+    has_claims = any(interfaces.writer.claims) or bool(kernel.record.originals)
+    if has_claims:
+        interfaces.configure(InterfaceSettings())
+    await interfaces.close(keep=False)
+    if kernel.obstacle:
+        raise KeepaliveError("cannot change the kernel without CAP_NET_ADMIN")
+    if has_claims and not interfaces.writer.has_failures:
+        yield "removed the addresses, routes, interfaces and sysctls of VRRP"
+
+
+async def _addresses(state: StateDirectory) -> AsyncIterator[str]:
+    for line in await asyncio.to_thread(lambda: list(_remove_addresses(state))):  # pyroute2 has its own loop
+        yield line
+
+
+def _remove_addresses(state: StateDirectory) -> Iterator[str]:
+    with contextlib.closing(Rtnetlink()) as kernel:
+        links = kernel.links()
+        for file, mark in ADDRESS_RECORDS.items():
+            record = address_ownership.Ownership(state.path, file)
+            record.load()
+            outcome = AddressPlacement(kernel, record, {name: name for name in links}, mark=mark).place({})
+            if outcome.refused:
+                raise KeepaliveError("; ".join(outcome.refused))
+            for address in outcome.moved:
+                yield f"removed the address {address}"
+        in_use = {each.ifindex for each in kernel.addresses() if not each.address.is_link_local}
+        for link in filter(None, map(links.get, DUMMIES)):
+            if link.kind == "dummy" and link.ifindex not in in_use:
+                with iproute(f"remove the interface {link.name}") as route:
+                    route.link("del", index=link.ifindex)
+                yield f"removed the interface {link.name}"
+
+
+async def _services(state: StateDirectory) -> AsyncIterator[str]:
+    """If a service cannot be removed, the tables stay, and with them its lists."""
+    has_nftables = nft_inventory.generation(None) is not None
+    if _has_ipvs():
+        async with _opened(IPVS) as ipvs:
+            table = await ipvs.read()
+            guarded = guarded_services(None) if has_nftables else ()
+            ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
+            for refusal in await ipvs.apply([DeleteService(key) for key in ours]):
+                raise KernelError(str(refusal.step), refusal.errno, refusal.hint)
+        for key in sorted(table, key=str):
+            yield (
+                f"removed the service {key}"
+                if key in ours
+                else f"left the service {key}: not recorded as ours"
+            )
+    if has_nftables:
+        signed = nft_inventory.signed(nft_inventory.VRRP_CHAINS | nft_inventory.MARK_CHAINS, None)
+        nft_inventory.remove(tables := sorted((*nft_inventory.named(None), *signed)), None)
+        for each in tables:
+            yield f"removed the nftables table {each}"
+    remember_owned(state, ())
+
+
+async def _settings(state: StateDirectory) -> AsyncIterator[str]:
+    await OptionInserter(IPVS, state).configure(Config())
+    IpvsSwitches(state).require(())
+    if name := recorded_dataplane(state, IPVS if _has_ipvs() else NFTABLES):
+        async with _opened(name) as dataplane:
+            await KernelSettings(dataplane, state).undo_recorded()
+        yield "restored the timeouts and sync daemons"
+
+
+def _has_ipvs() -> bool:
+    """Opening IPVS would load its module."""
+    return (thread_net() / "ip_vs").exists()
+
+
+@contextlib.asynccontextmanager
+async def _opened(name: str) -> AsyncIterator[FullnatSnatDataplane | NftablesDataplane]:
+    dataplane = FullnatSnatDataplane() if name == IPVS else NftablesDataplane()
+    await dataplane.open()
+    try:
+        yield dataplane
+    finally:
+        await dataplane.close()
