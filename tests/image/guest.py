@@ -257,7 +257,7 @@ def reboot(links: str) -> None:
         facts |= {"status": done.returncode, "output": done.stdout[-2000:], "servers": servers_in_table()}
     done = run("apt-get", "purge", "--yes", UNIT, f"{UNIT}-keepalived")
     left = output("find", "/etc", "/usr", "/var/lib", "/run", "-xdev", "-name", "*keepalive[-_]py*")
-    report("purge", status=done.returncode, output=done.stdout[-2000:], left=left)
+    report("purge", status=done.returncode, output=done.stdout[-2000:], left=left, servers=servers_in_table())
 
 
 if __name__ == "__main__":

@@ -181,3 +181,4 @@ def test_the_package_is_installed_upgraded_and_removed_under_load(
     assert steps["as keepalived"]["name"] == "keepalived"
     assert steps["purge"]["status"] == 0
     assert steps["purge"]["left"] == ""
+    assert steps["purge"]["servers"] == 0, steps["purge"]
