@@ -80,7 +80,8 @@ def measure(chosen: argparse.Namespace, program: str, method: str, rate: int, fa
     out = max((each.began - since + 2 / rate for each in failed + delayed), default=0.0)
     is_good = out <= 0.5 if method in ("DR", "TUN") else not failed and (rate < 20 or slow <= 1.3)
     row = f"{program:11}{method:7}{rate:5} {fault:8}{len(after):7}{len(failed):8}{len(delayed):9}"
-    return f"{row}{slow:8.2f} s{out:9.2f} s", is_good or program != "ours"
+    errors = " ".join(sorted({each.answer or "closed" for each in failed}))
+    return f"{row}{slow:8.2f} s{out:9.2f} s  {errors}", is_good or program != "ours"
 
 
 def main() -> int:

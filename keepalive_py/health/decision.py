@@ -36,11 +36,7 @@ class State(enum.Enum):
     WAITING = "waiting"  # up, while the sorry server serves
 
 
-class Standing(NamedTuple):
-    """`weight` is None for a server that is not in the table."""
-
-    state: State
-    weight: int | None
+Standing = tuple[State, int | None]  # the weight is None for a server that is not in the table
 
 
 class Decision(NamedTuple):
@@ -69,19 +65,19 @@ def tier_of(service: ServiceState) -> Tier:
 def standing(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
     """Return the state and the weight of a server while `tier` serves."""
     if service.closed:
-        return Standing(State.CLOSED, None)
+        return State.CLOSED, None
     state, weight = before_override(service, server, tier)
     override = server.override
     if override is None:
-        return Standing(state, weight)
+        return state, weight
     if override.action is Action.DISABLE:
-        return Standing(State.DISABLED, None)
+        return State.DISABLED, None
     if override.action is Action.DRAIN:
-        return Standing(State.DRAINED, None if weight is None or loses_clients(service, server) else 0)
-    return Standing(state, override.weight if state in (State.UP, State.KEPT) else weight)
+        return State.DRAINED, None if weight is None or loses_clients(service, server) else 0
+    return state, override.weight if state in (State.UP, State.KEPT) else weight
 
 
-def before_override(service: ServiceState, server: ServerState, tier: Tier) -> tuple[State, int | None]:
+def before_override(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
     """Return the state and the weight that a server has by its health."""
     rs = server.rs
     if server.failed and not (server.held and tier is Tier.PRIMARY):
@@ -125,10 +121,10 @@ def decide(service: ServiceState) -> Decision:
 
 def shown(service: ServiceState, server: ServerState) -> Standing:
     """Return the standing as the table has it: a real server can also be the sorry server."""
-    own = standing(service, server, tier_of(service))
-    if server is service.sorry_twin and not own.weight and (weight := sorry_weight(service)) is not None:
-        return Standing(own.state, weight)
-    return own
+    state, weight = standing(service, server, tier_of(service))
+    if server is service.sorry_twin and not weight and sorry_weight(service) is not None:
+        return state, sorry_weight(service)
+    return state, weight
 
 
 def sorry_weight(service: ServiceState) -> int | None:

@@ -189,7 +189,7 @@ class ServiceState:
     lines of its group. `suspended`: ha_suspend is set, none of its addresses is on this host, and
     verdicts are ignored. `since` is the time of the last quorum change. `closed`: its access list cannot
     be installed. `reported_tier` is the tier of the last events. `sorry_twin` is the real server that is
-    also the sorry server.
+    also the sorry server. `was_in_use`: a check that had passed has failed since the start.
 
     The servers keep the sums, since adding up 10,000 takes 1 ms at each event. `alive_weight` is that of the
     serving primaries. `primaries`, `kept` and `backups` count the usable servers: healthy primaries, held
@@ -198,7 +198,7 @@ class ServiceState:
 
     __slots__ = (
         "alive_weight", "backups", "closed", "kept", "members", "primaries", "quorum_up", "reported_tier",
-        "servers", "since", "size", "sorry_twin", "suspended", "vs", "ejected",
+        "servers", "since", "size", "sorry_twin", "suspended", "vs", "ejected", "was_in_use",
     )  # fmt: skip
 
     def __init__(self, vs: VirtualServer, members: tuple[GroupMember, ...], now: float) -> None:
@@ -208,7 +208,7 @@ class ServiceState:
         self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
         self.sorry_twin: ServerState | None = None
         self.reported_tier = Tier.PRIMARY
-        self.closed = False
+        self.closed = self.was_in_use = False
         self.quorum_up = False
         self.suspended = False
         self.since = now

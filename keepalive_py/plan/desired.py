@@ -29,7 +29,7 @@ Left out, since the kernel or dataplane would refuse them at every comparison:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -88,8 +88,7 @@ def desired(
         for slot in slots(vs, config, marks):
             service = slot.service if options is NO_OPTIONS else replace(slot.service, options=options)
             entry = _entry(table, service, local, marks.ranges.get(service.key, ()))
-            for destination in destinations:
-                _merge(entry, _placed(destination, slot))
+            _merge(entry, _placed(destinations, slot))
             if pool.diverts:
                 rerouted.add(service.key)
     for key in () if dataplane in SKIP_UNUSABLE else rerouted:
@@ -173,34 +172,30 @@ def _destinations(vs: VirtualServer, pool: Decision) -> Iterator[Destination]:
     """Yield the real servers of the pool and the sorry server, with their configured ports."""
     for rs, weight in zip(vs.real_servers, pool.weights, strict=True):
         if weight is not None:
+            hash_weight = 0 if weight or vs.scheduler != MAGLEV else rs.weight
             yield Destination(
-                endpoint=rs.endpoint,
-                forwarding=rs.forwarding,
-                weight=weight,
-                u_threshold=rs.uthreshold,
-                l_threshold=rs.lthreshold,
-                tunnel=rs.tunnel,
-                hash_weight=0 if weight or vs.scheduler != MAGLEV else rs.weight,
+                rs.endpoint,
+                rs.forwarding,
+                weight,
+                rs.uthreshold,
+                rs.lthreshold,
+                rs.tunnel,
+                False,
+                hash_weight,
             )
     sorry, weight = vs.sorry_server, pool.sorry_weight
     if sorry is not None and weight is not None:
         yield Destination(sorry.endpoint, sorry.forwarding, weight, tunnel=sorry.tunnel)
 
 
-def _placed(destination: Destination, slot: Slot) -> Destination | None:
-    """Return the destination as it is in that service; None: not possible."""
-    endpoint = place_in(slot, destination.endpoint, destination.forwarding)
-    if endpoint is None or endpoint is destination.endpoint:
-        return None if endpoint is None else destination
-    return Destination(
-        endpoint=endpoint,
-        forwarding=destination.forwarding,
-        weight=destination.weight,
-        u_threshold=destination.u_threshold,
-        l_threshold=destination.l_threshold,
-        tunnel=destination.tunnel,
-        hash_weight=destination.hash_weight,
-    )
+def _placed(destinations: Iterable[Destination], slot: Slot) -> Iterator[Destination]:
+    """Yield the destinations as they are in that service, if they are possible there."""
+    own_class = IPv4Address if slot.service.key.family is Family.INET else IPv6Address
+    for each in destinations:
+        if slot.port is None and isinstance(each.endpoint.address, own_class):
+            yield each
+        elif (endpoint := place_in(slot, each.endpoint, each.forwarding)) is not None:
+            yield each if endpoint is each.endpoint else replace(each, endpoint=endpoint)
 
 
 def place_in(slot: Slot, endpoint: Endpoint, forwarding: Forwarding) -> Endpoint | None:
@@ -243,9 +238,8 @@ def _entry(
     return entry
 
 
-def _merge(entry: ServiceEntry, destination: Destination | None) -> None:
-    if destination is None:
-        return
-    present = entry.destinations.setdefault(destination.endpoint, destination)
-    if present.weight == 0 and destination.weight > 0:
-        entry.destinations[destination.endpoint] = destination
+def _merge(entry: ServiceEntry, destinations: Iterable[Destination]) -> None:
+    for destination in destinations:
+        present = entry.destinations.setdefault(destination.endpoint, destination)
+        if present.weight == 0 and destination.weight > 0:
+            entry.destinations[destination.endpoint] = destination

@@ -53,7 +53,7 @@ class SimulatedClients:
         for service in self._members.services:
             own = [each.addresses.first for each in service.members if each.addresses]
             own += [service.vs.endpoint.address] if service.vs.endpoint else []
-            for server in (each for each in service.servers if shown(service, each).weight):
+            for server in (each for each in service.servers if shown(service, each)[1]):
                 address = server.rs.endpoint.address
                 way, name = min(names_of(service, server.rs), key=lambda each: (each[0].name, each[1]))
                 port = (name if name != address.packed else encode_endpoint(address, ANY_PORT))[-4:]

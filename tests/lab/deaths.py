@@ -64,6 +64,7 @@ class Pool:
         self.topology = Topology(servers=servers, method=method.replace("FNAT", "NAT"))
         self.client, self.node, self.hosts = self.topology.client, self.topology.node, self.topology.hosts
         self.client.sysctl("net.ipv6.conf.eth0.accept_redirects", 0)
+        self.client.sysctl("net.ipv4.ip_local_port_range", "1024 65535")
         self.client.ip("route add local 10.1.0.128/25 dev lo")
         self.node.ip(f"addr add {LOCAL[4]}/32 dev eth0", f"addr add {LOCAL[6]}/128 dev eth0 preferred_lft 0")
         options = ("-G", "--dataplane", dataplane, "--state-directory", str(directory / "state"))
@@ -157,7 +158,8 @@ class Pool:
                 for number in range(1, 120 * rate):
                     task = group.create_task(self.request(**options))
                     task.add_done_callback(lambda done: results.append(done.result()))
-                    await asyncio.sleep(began + number / rate - time.monotonic())
+                    if (pause := began + number / rate - time.monotonic()) > 0 or number % 50 == 0:
+                        await asyncio.sleep(pause)
                     if stop.is_set():
                         break
 
