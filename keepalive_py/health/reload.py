@@ -240,7 +240,9 @@ def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     """Keep known checks. A new alpha check keeps a server down that is down, but takes no server out. So does
     one that replaces a failing check of the same address and port: a longer timeout mends no server."""
     was_alive = server.alive
-    partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
+    partners: Sequence[CheckerState | None] = server.checkers
+    if rs.checks != server.rs.checks:
+        partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
     failing = {target_of(each.config) for each in server.checkers if not each.up and each not in partners}
     for checker in server.checkers:
         checker.server = None

@@ -86,6 +86,7 @@ FEATURES = {
         "session_replication", "member 10.3.0.1", "member 10.3.0.2", "local_range 10.200.0.0/16",
         "local_range fd00::ac8:0/112", "certificate CERTIFICATE", "key KEY",
     ),
+    "clients": block("global_defs", "redispatch", "check_via_service"),
     "flowtable": block("flowtable"),
     "marking": block("global_defs", "nftables_ipvs", "nftables_counters"),
     "unowned": block("global_defs", "nftables_unowned"),

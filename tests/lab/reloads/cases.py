@@ -150,6 +150,9 @@ add("virtual_server/real_server", "services", FAILING, f"{VS}|{RS}", TIMES)
 add("virtual_server", "services", service(), VS, {
     "laddr_group_name": V("N#a", "N#b", "N#a", context=FULLNAT),
     "check_from_local_address": V(context=FULLNAT),
+    "check_via_service": V(context=FULLNAT),
+    "observe_clients": V(context=TWO),
+    "redispatch": V(context=TWO),
     "waddr_group_name": V("N#a", "N#b", also=CLIENTS),
     "daddr_group_name": V("N#a", "N#b", also=CLIENTS),
     "bypass_input_filter": V(unseen="it only acts on the status"),
@@ -782,6 +785,9 @@ shared(5, {
     "vrrp_delay_after_boot": V(1, 2, unseen=AT_START),
     "smtp_connect_timeout": V(5, 6, unseen="the mail server here answers at once"),
     "fifo_write_vrrp_states_on_reload": V(unseen="no fresh start is a reload"),
+    "check_via_service": V(context=FULLNAT),
+    "observe_clients": V(context=TWO, shows="keepalive_py_clients"),
+    "redispatch": V(context=TWO, shows="keepalive_py_clients"),
     "lvs_move_flows": V(context=service(), unseen="it acts on UDP flows, which no client here has"),
 })  # fmt: skip
 shared(6, {
