@@ -24,7 +24,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 __all__ = ["Observer"]
 
 REPAIR_INTERVAL, READ_INTERVAL = 1.0, 2.0  # s
-READ_PAUSE: Final = 150  # times the processor time of the last reading of all counters
+READ_PAUSE: Final = 250  # times the processor time of the last reading of all counters
 UNOBSERVED: Final = Problem(
     "clients_unobserved",
     "observe_clients or redispatch does not work; the checks go on",

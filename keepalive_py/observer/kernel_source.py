@@ -51,7 +51,7 @@ class KernelSource:
         self._table: NamedTable | None = None  # for threads
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
         self._heartbeat: socket.socket | None = None
-        self._pause = POLL_INTERVAL
+        self._pause, self._beat_at = POLL_INTERVAL, 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         if self._dataplane not in (IPVS, NFTABLES):
@@ -94,6 +94,7 @@ class KernelSource:
         )
 
     def _beat(self) -> None:
+        self._beat_at = time.monotonic()
         if self._heartbeat is not None:
             with contextlib.suppress(OSError):
                 self._heartbeat.sendto(b"", DISCARD)
@@ -102,8 +103,9 @@ class KernelSource:
         await asyncio.sleep(self._pause)
         if self._reader is None:
             return {}
+        if time.monotonic() - self._beat_at > rules.HEARTBEAT_TIME / 4:
+            self._beat()
         began = time.thread_time()
-        self._beat()
         found = {
             Target(way, key): rules.WAIT_TIME - left / 1000
             for way in self._members.by_way
