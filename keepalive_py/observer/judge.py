@@ -36,7 +36,7 @@ SILENCE, DIRECT_SILENCE = 0.45, 0.2
 MAX_ROUND_TRIP: Final = 1.5  # of a server that has never answered
 SLOW: Final = 0.05  # for an answer
 REST: Final = 0.15  # between two examinations of a target
-DOUBT_TIME: Final = 2.0  # after no server has answered: they return one by one, as ARP finds them
+DOUBT_TIME: Final = 4.0  # after no server of a pool has answered: they return one by one, as ARP finds them
 REFUSAL_TIME: Final = 0.4  # for which a server must refuse all clients although our probe passes
 TRUST_TIME: Final = 60.0  # for a server that has refused some clients and then served others
 FIRST_PAUSE, MAX_PAUSE = 5.0, 300.0
@@ -66,7 +66,6 @@ class Case:
     examined_at: float = -math.inf
     is_examined: bool = False
     round_trip: float | None = None
-    doubted_at: float = -math.inf
     trusted_at: float = -math.inf
     fails: bool = False
     by_clients: bool = False
@@ -84,6 +83,7 @@ class Judge:
         self.sees_all_answers = True
         self.recovered: set[ServerState] = set()
         self._cases: dict[Target, Case] = {}
+        self._doubted_at: dict[ServiceState, float] = {}
         self._last_waiting: set[Target] = set()
         self._examinations = 0
         self._moving: set[Target] = set()
@@ -92,7 +92,8 @@ class Judge:
         self._findings = Condition()
 
     def configure(self, members: Members) -> None:
-        self.members = members
+        self.members, known = members, self._doubted_at
+        self._doubted_at = {service: known[service] for service in members.services if service in known}
         self._cases = {target: case for target, case in self._cases.items() if members.of(target)}
 
     async def close(self) -> None:
@@ -170,10 +171,9 @@ class Judge:
     ) -> Reason | None:
         service, server = max(members, key=lambda member: member[0].usable)
         half = (SILENCE if target.way.sees_answers else DIRECT_SILENCE) / 2
-        round_trip = case.round_trip
-        if round_trip is None:  # a slow server would have been examined before its first answer
-            round_trip = 0.0 if before.completed else _fastest_check(server)
-        witness = None
+        if case.round_trip is None:  # a slow server would have been examined before its first answer
+            case.round_trip = 0.0 if before.completed else _fastest_check(server)
+        round_trip, witness = case.round_trip, None
         with Probe(self._source, target, server.rs) as probe:
             if not (await probe.run(half)).has_passed:
                 witness = await self._find_witness(target, service, server)
@@ -185,11 +185,10 @@ class Judge:
         _, counts = self._update(target)
         if counts.completed != before.completed:
             return None
-        # A witness that answers late may show the end of a fault of this node. It counts at the second time.
-        if not probe.has_passed and (witness is None or (witness > half and case.doubted_at < case.since)):
-            case.doubted_at = _now()
         reason = probe.verdict.reason if isinstance(probe.verdict, Failed) else Reason.TIMEOUT
-        is_certain = reason is Reason.REFUSED or _now() - case.doubted_at > DOUBT_TIME
+        is_certain = (
+            reason is Reason.REFUSED or _now() - self._doubted_at.get(service, -math.inf) > DOUBT_TIME
+        )
         if not probe.has_passed and witness is not None and is_certain:
             case.by_clients = False
             return reason
@@ -202,10 +201,10 @@ class Judge:
 
     async def _learn_round_trip(self, target: Target, case: Case, server: ServerState, took: float) -> None:
         """A slow answer is measured again: the probe may have repeated its SYN, or this process was busy."""
-        if took > max(SLOW, case.round_trip or 0):
+        if took > SLOW and not 0.7 * took < (case.round_trip or 0) < 1.3 * took:
             with Probe(self._source, target, server.rs) as again:
                 took = again.took if (await again.run(took, attempts=4)).has_passed else took
-        case.round_trip = max(took, 0.8 * (case.round_trip or 0))
+        case.round_trip = took
 
     async def _judge_by_clients(
         self, target: Target, case: Case, counts: Counts, service: ServiceState, server: ServerState,
@@ -221,7 +220,7 @@ class Judge:
             return None
         others = [each for each, peer in self._peers(target, service, server) if peer.is_usable]
         content = [each for each in others if each not in self._last_waiting]
-        has_witness = any(self._source.counts(each).idle < min(lasted / 2, DOUBT_TIME) for each in others)
+        has_witness = any(self._source.counts(each).idle < min(lasted / 2, MAX_ROUND_TRIP) for each in others)
         if refuses and content and not has_witness:  # all clients may be bound to the suspect
             has_witness = await self._find_witness(target, service, server) is not None
         if ignores and has_witness and not case.by_clients:
@@ -252,11 +251,17 @@ class Judge:
         yield from busy[: MAX_WITNESSES - count]
 
     async def _find_witness(self, target: Target, service: ServiceState, server: ServerState) -> float | None:
-        """Return the seconds until another server has accepted our probe, or None."""
-        began = _now()
+        """Return the seconds until another server has accepted our probe, or None. If all are overdue, this
+        node may be at fault."""
+        began, peers = _now(), list(self._peers(target, service, server))
+        round_trips = [self._cases[each].round_trip or 0 if each in self._cases else 0 for each, _ in peers]
+        overdue = asyncio.get_running_loop().call_later(
+            SILENCE + 1.5 * min(round_trips, default=0), lambda: self._doubted_at.update({service: _now()})
+        )
         with contextlib.ExitStack() as stack:
+            stack.callback(overdue.cancel)
             runs = []
-            for other, peer in self._peers(target, service, server):
+            for other, peer in peers:
                 probe = stack.enter_context(Probe(self._source, other, peer.rs))
                 runs.append(asyncio.create_task(probe.run(SILENCE, grace=MAX_ROUND_TRIP)))
                 stack.callback(runs[-1].cancel)

@@ -55,8 +55,8 @@ class BalancerProblems(Component):
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy)
             elif not is_served(service):
                 what = "no server gets connections, so clients are refused"
-                is_known = service.servers and all(each.has_run or each.up for each in service.checkers())
-                severity = Severity.CRITICAL if is_known else Severity.WARNING
+                has_clients = service.was_in_use or any(each.alive for each in service.servers)
+                severity = Severity.CRITICAL if has_clients else Severity.WARNING
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy, severity)
 
     def _checks_without_result(self) -> Iterator[Problem]:
