@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
@@ -10,6 +12,14 @@ from keepalive_py.dataclasses import dataclass
 __all__ = ["HIDDEN", "Secret", "hide"]
 
 HIDDEN: Final = "********"
+PIECE, OVERLAP = 12, 4  # characters of a secret in one pattern: a whole key would take seconds to compile
+BACKSLASH: Final = r"\\{1,4}"  # an escaped text may be escaped again
+PERCENT: Final = "%(?:25){0,2}"
+OTHER_FORMS: Final = {
+    "\n": BACKSLASH + "n", "\r": BACKSLASH + "r", "\t": BACKSLASH + "t", "\b": BACKSLASH + "b",
+    "\f": BACKSLASH + "f", " ": r"\+|%2B", "+": " |%20",
+    "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': '&quot;|""', "'": "&apos;|''",
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -29,16 +39,49 @@ class Secret:
 
 
 def hide(text: str, secrets: Iterable[str]) -> str:
-    """Replace the secrets in a text of another program, also where Python or a URL has escaped them."""
-    forms = {form for secret in secrets if secret for form in _forms(secret)}
+    """Replace the secrets in a text of another program. Each character may be escaped as in a URL, in Python,
+    JSON, SQL or HTML."""
+    forms = {form for secret in secrets if secret and text for form in (secret, _unquote(secret))}
     for form in sorted(forms, key=len, reverse=True):
-        text = text.replace(form, HIDDEN)
+        parts, shown, position = [], 0, 0
+        while first := _pattern(form[: PIECE + OVERLAP]).search(text, position):
+            position = first.start() + 1
+            if (end := _match_rest(form, text, first.end())) is not None:
+                parts += [text[shown : first.start()], HIDDEN]
+                shown = position = end
+        text = "".join([*parts, text[shown:]]).replace(form, HIDDEN)
     return text
 
 
-def _forms(secret: str) -> tuple[str, ...]:
-    data = Secret(secret).encode()
-    in_url = "".join(
-        chr(byte) if bytes([byte]).isalnum() or byte in b"-._~" else f"%{byte:02X}" for byte in data
-    )
-    return secret, repr(secret)[1:-1], repr(data)[2:-1], in_url, in_url.replace("%20", "+")
+def _unquote(secret: str) -> str:
+    data = re.sub(rb"%([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), Secret(secret).encode())
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _match_rest(secret: str, text: str, position: int) -> int | None:
+    for index in range(PIECE, len(secret), PIECE):
+        if (found := _pattern(secret[index : index + PIECE + OVERLAP]).match(text, position)) is None:
+            return None
+        position = found.end()
+    return position
+
+
+@lru_cache(maxsize=4096)
+def _pattern(characters: str) -> re.Pattern[str]:
+    """Match the first PIECE characters, if the others follow."""
+    forms = [_forms(each) for each in characters]
+    return re.compile(f"{''.join(forms[:PIECE])}(?={''.join(forms[PIECE:])})")
+
+
+def _forms(character: str) -> str:
+    code = ord(character)
+    units = [code] if code <= 0xFFFF else [0xD7C0 + (code >> 10), 0xDC00 + (code & 0x3FF)]  # UTF-16
+    escapes = [
+        "".join(f"(?:{PERCENT}|{BACKSLASH}x){byte:02x}" for byte in Secret(character).encode()),
+        "".join(f"{BACKSLASH}u{unit:04x}" for unit in units),
+        f"{BACKSLASH}[xU]0*{code:x}|%{code:02x}|&#0*{code};|&#x0*{code:x};",
+    ]
+    if character in OTHER_FORMS:
+        escapes.append(OTHER_FORMS[character])
+    quoting = "" if character.isalnum() else r"\\{0,3}"
+    return f"(?:(?i:{'|'.join(escapes)})|{quoting}{re.escape(character)})"
