@@ -1,7 +1,8 @@
 """MISC_CHECK: a command exits with status 0. keepalived.conf(5).
 
 With `misc_dynamic` the statuses 2..255 are a success too, with a weight of status - 2. A command that is
-killed or exceeds `misc_timeout` is a failure. One that cannot be executed says nothing about the server.
+killed or exceeds `misc_timeout` is a failure. One that cannot be executed says nothing about the server,
+but as in keepalived it does not keep it out from the start.
 """
 
 from __future__ import annotations
@@ -161,7 +162,7 @@ def misc_check(config: MiscCheck) -> Probe:
     except ProbeFailed as failed:
         if failed.reason is not Reason.FAULT:
             raise
-        return Unknown(Reason.LOCAL_ERROR, failed.detail)
+        return Unknown(Reason.LOCAL_ERROR, failed.detail, ends_alpha=True)
     return evaluate(result, config.dynamic)
 
 

@@ -49,7 +49,9 @@ def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, 
         return checker.config.delay_loop, NO_EVENTS
     checker.last = verdict
     if isinstance(verdict, Unknown):
-        return checker.config.delay_loop, NO_EVENTS
+        if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):
+            return checker.config.delay_loop, NO_EVENTS
+        verdict = Passed(verdict.detail)
     consequences = _Consequences(service, server, checker, now)
     transition = checker.take(verdict)
     if isinstance(verdict, Passed):

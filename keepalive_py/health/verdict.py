@@ -1,7 +1,7 @@
 """The result of one probe. Pure.
 
 `Failed`: refused, timed out, wrong reply. `Unknown`: an error of this host (no descriptors, no source
-address, a bug in a checker); it is counted and shown, and never changes a server's state.
+address, a bug in a checker); it is counted and shown, and never takes a server out.
 
 `detail` may contain text from the peer, so the constructor makes it printable.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import enum
 
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.printable import MAX_LENGTH, printable
 
 
@@ -90,8 +90,11 @@ class Failed(_Detailed):
 
 @dataclass(frozen=True, slots=True)
 class Unknown(_Detailed):
+    """`ends_alpha`: a server that waits for the first result of this check starts to serve."""
+
     reason: Reason
     detail: str = ""
+    ends_alpha: bool = field(default=False, compare=False, repr=False)
 
 
 Verdict = Passed | Failed | Unknown

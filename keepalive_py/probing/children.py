@@ -31,6 +31,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Reason
 from keepalive_py.probing.child_end import open_end
 from keepalive_py.probing.errno_map import LocalProbeError, local_error
+from keepalive_py.probing.exec_errors import cannot_execute
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
 from keepalive_py.system.subprocesses import Process, run_blocking, script_environment, start
 
@@ -166,8 +167,7 @@ class Launcher:
         except OSError as error:
             number = error.errno or 0
             if number in EXEC_ERRORS:
-                detail = f"cannot execute {script.argv[0]}: {os.strerror(number)}"
-                raise ProbeFailed(Reason.FAULT, detail) from None
+                raise cannot_execute(script.argv[0], number) from None
             raise local_error(number, f"starting {script.argv[0]}") from None
 
     def _spawn(self, argv: tuple[str, ...], credentials: Credentials | None) -> Process:
@@ -312,7 +312,9 @@ class Child:
         if result.si_code != os.CLD_EXITED:
             return Exit(signal=status, timed_out=self._is_timed_out)
         if name == WRAPPER and status in (CANNOT_EXECUTE, NOT_FOUND):
-            return ProbeFailed(Reason.FAULT, f"cannot be executed (status {status} of chroot)")
+            return cannot_execute(
+                self.link_target or self.argv[0], errno.ENOENT if status == NOT_FOUND else errno.EACCES
+            )
         if name == WRAPPER and status == WRAPPER_FAILED:
             return LocalProbeError(Reason.LOCAL_ERROR, "chroot could not change the user")
         if status and self.link_target and not os.path.exists(self.link_target):

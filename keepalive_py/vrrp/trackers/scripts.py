@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.blocks.vrrp.script import TrackScript
+from keepalive_py.health.verdict import Reason
 from keepalive_py.probing.children import Launcher, Outcome, Started
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.problem import Problem
@@ -105,6 +106,9 @@ class ScriptRun:
 def describe(outcome: Exit | ProbeFailed) -> tuple[bool, str]:
     """Return whether a script succeeded, and keepalived's words for it."""
     if isinstance(outcome, ProbeFailed):
+        # It cannot be executed, probably on any node of the pair. For keepalived that is a success too.
+        if outcome.reason is Reason.FAULT:
+            return True, f"counts as succeeded ({outcome})"
         return False, f"failed ({outcome})"
     if outcome.timed_out:
         return False, "timed_out"

@@ -260,3 +260,18 @@ async def test_a_lost_exit_status_is_not_a_success(real: Any) -> None:
 
     assert isinstance(verdict, Unknown)
     assert verdict.reason is Reason.LOCAL_ERROR
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("#!/bin/sh\r", "carriage return (CR)"),
+        ("#! /usr/bin/python1 -u", "its interpreter /usr/bin/python1 does not exist"),
+        ("#!/etc/passwd", "its interpreter /etc/passwd is not executable"),
+    ],
+)
+async def test_the_fault_names_the_interpreter(other_user, tmp_path, line, cause):
+    (path := tmp_path / "thing").write_text(f"{line}\n")
+    path.chmod(0o755)
+    assert cause in (await other_user.run(running(Script((str(path),), "thing")))).detail

@@ -19,6 +19,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import Reason
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.probing.exec_errors import cannot_execute
 from keepalive_py.vrrp.trackers.processes import count_processes, read_command_lines
 from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
 
@@ -64,6 +65,12 @@ def results(trackers: ScriptTrackers, launcher: Launcher, *outcomes: Any) -> Non
 async def test_the_first_result_decides_alone() -> None:
     trackers, launcher, values = track(rise=3, fall=3)
     results(trackers, launcher, GOOD)
+    assert values == [1]
+
+
+async def test_a_script_that_cannot_be_executed_has_not_failed() -> None:
+    trackers, launcher, values = track()
+    results(trackers, launcher, cannot_execute("/s", errno.ENOENT))
     assert values == [1]
 
 
