@@ -41,6 +41,10 @@ class ProbeFailed(Exception):
         self.detail = detail
 
 
+class SilenceInDoubt(ProbeFailed):
+    """A datagram got no reply while our probes had used up the ICMP errors that its host may send."""
+
+
 @dataclass(frozen=True, slots=True)
 class Source:
     """Local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark."""
@@ -100,10 +104,13 @@ class StartTls:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send all of `data` (a datagram on a UDP socket). Result: None."""
+    """Send all of `data` (a datagram on a UDP socket). Result: None.
+
+    `awaits_turn`: after a `SilenceInDoubt` of the host, first wait until it can report a closed port."""
 
     data: bytes
     timeout: float = REMAINING
+    awaits_turn: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +119,7 @@ class Receive:
     b"" at the end of the stream, or for an empty datagram.
 
     `awaits_neighbour`: if the request has not left this host at the timeout, wait for the result of ARP or
-    neighbour discovery. It is for checks that take silence for success."""
+    neighbour discovery. It is for checks that take silence for success, and can raise `SilenceInDoubt`."""
 
     limit: int
     timeout: float = REMAINING

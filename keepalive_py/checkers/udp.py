@@ -1,8 +1,8 @@
 """UDP_CHECK: a datagram causes no ICMP error, or gets the expected reply. keepalived.conf(5).
 
 Without `require_reply` the check passes with any reply, or after `connect_timeout` without one, if the
-datagram has left this host. With it a reply is required, whose length and first bytes have to match. An empty
-datagram never matches a pattern (with keepalived it does).
+datagram has left this host and the server could have sent an error. With it a reply is required, whose length
+and first bytes have to match. An empty datagram never matches a pattern (with keepalived it does).
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from keepalive_py.checkers.operations import (
     ProbeFailed,
     Receive,
     Send,
+    SilenceInDoubt,
     source_of,
 )
 from keepalive_py.config.blocks.check import NetworkCheckConfig
@@ -23,11 +24,15 @@ from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keywo
 from keepalive_py.config.schema.value_types import HexBytes, HexPattern, Integer
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.check_messages import ConnectionMessages
-from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown, Verdict
 from keepalive_py.wire.padding import payload
 
 Pattern = tuple[bytes, bytes]  # bytes, and a mask of the bits to compare
 MAX_PAYLOAD_BYTES: Final = 65535
+MAX_DATAGRAMS: Final = 3  # of a run
+IN_DOUBT: Final = Unknown(
+    Reason.LOCAL_ERROR, "no reply, and other checks use up the ICMP errors of this host: set require_reply"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,16 +77,19 @@ class UdpCheck(NetworkCheckConfig):
 
 def udp_check(config: UdpCheck) -> Probe:
     yield OpenDatagram(config.target, source_of(config))
-    yield Send(config.payload, config.connect_timeout)
-    try:
-        reply = yield Receive(
-            config.max_reply_length + 1, config.connect_timeout, config.require_reply is None
-        )
-    except ProbeFailed as failed:
-        if failed.reason is Reason.TIMEOUT and config.require_reply is None:
-            return PASSED
-        raise
-    return _evaluate(reply, config)
+    accepts_silence = config.require_reply is None
+    for _ in range(MAX_DATAGRAMS):
+        yield Send(config.payload, config.connect_timeout, accepts_silence)
+        try:
+            reply = yield Receive(config.max_reply_length + 1, config.connect_timeout, accepts_silence)
+        except SilenceInDoubt:
+            continue
+        except ProbeFailed as failed:
+            if failed.reason is Reason.TIMEOUT and accepts_silence:
+                return PASSED
+            raise
+        return _evaluate(reply, config)
+    return IN_DOUBT
 
 
 def _evaluate(reply: bytes, config: UdpCheck) -> Verdict:

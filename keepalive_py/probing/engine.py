@@ -15,6 +15,7 @@ from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
+from keepalive_py.probing.icmp_limits import IcmpLimits
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
@@ -80,6 +81,7 @@ class Engine:
         self.clock = clock
         self.reactor = Reactor(clock, ring)
         self.launcher = create_launcher(self.reactor, resolve)
+        self.icmp_limits = IcmpLimits(self.reactor)
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self.start_call: StartCall | None = None  # set by `python_checks`

@@ -34,6 +34,7 @@ TICK_TOLERANCE: Final = TICK / 2
 # A subscription accepts a shared verdict that is early by this part of its interval.
 EARLY_FRACTION: Final = 0.1
 EARLY_SUCCESS_FRACTION: Final = 0.5
+MIN_OVERDUE: Final = 1.0  # s
 
 # (verdict, started, ended) -> seconds until the next run.
 Report = Callable[[Verdict, float, float], float]
@@ -60,6 +61,19 @@ class Subscription:
         """
         early = EARLY_SUCCESS_FRACTION if type(verdict) is Passed else EARLY_FRACTION
         return not self.suspended and self.due <= started + TICK_TOLERANCE + early * self.delay
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether its run has kept it without a verdict for three intervals, beyond its timeout.
+
+        Only a run that waits for this node can: the operations on a socket and scripts have a deadline.
+        """
+        job = self.job
+        if job is None or not job.running or job.checker.child or self.suspended:
+            return False
+        if not isinstance(job.probe_run, ProbeRun) or job.probe_run.deadline != NO_DEADLINE:
+            return False
+        timeout: float = getattr(self.check, "connect_timeout", 0.0)
+        return now - self.due > max(2 * self.check.delay_loop, MIN_OVERDUE) + timeout
 
 
 class Job:

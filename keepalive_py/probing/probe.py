@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Generator
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final, Protocol
 
@@ -21,6 +22,7 @@ from keepalive_py.checkers.operations import (
     Run,
     Send,
     SendSyn,
+    SilenceInDoubt,
     StartTls,
     Warn,
 )
@@ -31,6 +33,7 @@ from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.connection import PENDING, Connection, RingConnection
 from keepalive_py.probing.errno_map import CONNTRACK_FULL, LocalProbeError, is_conntrack_full, local_error
+from keepalive_py.probing.icmp_limits import IcmpLimits
 from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSockets
 from keepalive_py.probing.packets.pings import PendingEcho, Pings
 from keepalive_py.probing.packets.raw_tcp_probe import RawTcpProbe
@@ -54,6 +57,7 @@ class ProbeContext(Protocol):
 
     reactor: Reactor
     launcher: Launcher
+    icmp_limits: IcmpLimits
     start_call: StartCall | None
     ssl_files: SslFiles | None
 
@@ -93,11 +97,13 @@ class ProbeRun:
         "address",
         "connection",
         "context",
+        "datagram_target",
         "deadline",
         "family",
         "prepared",
         "reactor",
         "reads_left",
+        "sent_at",
         "slot",
         "target",
         "task",
@@ -109,6 +115,8 @@ class ProbeRun:
         self._on_finished = on_finished
         self.slot = NOT_SCHEDULED
         self.family = 0
+        self.datagram_target: Endpoint | None = None
+        self.sent_at = 0.0  # of the last datagram
         self.target: Endpoint | None = None
         self.address: SockAddr | bytes = ()  # as the type of connection needs it
         self.prepared: HalfOpenCheck | PendingEcho | None = None  # the packet of the last run
@@ -211,6 +219,8 @@ class ProbeRun:
             result = self._operation()
         except ProbeFailed as failure:
             self._operation = None
+            if self.datagram_target is not None:
+                self.context.icmp_limits.note_error(self.datagram_target, self.sent_at)
             self._run(self._generator.throw, failure)
         except LocalProbeError as error:
             self._fail_locally(error)
@@ -232,11 +242,14 @@ class ProbeRun:
 
     def expire(self, now: float) -> None:
         """Handle the alarm of the wheel. The deadline may have been moved since it was set."""
-        self._alarm = NO_DEADLINE
+        self._alarm, failure = NO_DEADLINE, ProbeFailed
         if now >= self.deadline and self._awaited is CONNECTION:
             self._extend_for_reply()
         elif now >= self.deadline and self._awaited is FIRST_DATAGRAM:
             self._extend_for_neighbour()
+            assert self.datagram_target is not None
+            if not self.context.icmp_limits.note_silence(self.datagram_target, self.sent_at):
+                failure = SilenceInDoubt
         if now < self.deadline:
             if self.deadline < NO_DEADLINE:
                 self._set_alarm()
@@ -248,7 +261,7 @@ class ProbeRun:
             if self.task is not None:
                 self.task.cancel()
                 self.task = None
-            self._run(self._generator.throw, ProbeFailed(Reason.TIMEOUT, f"no {self._awaited} in time"))
+            self._run(self._generator.throw, failure(Reason.TIMEOUT, f"no {self._awaited} in time"))
 
     def _extend_for_reply(self) -> None:
         """Give the reply its own timeout if the connection is open: io_uring reports both together."""
@@ -296,6 +309,7 @@ def _connect(run: ProbeRun, request: Connect) -> Any:
 
 def _open_datagram(run: ProbeRun, request: OpenDatagram) -> Any:
     _open(run, socket.SOCK_DGRAM, request).connect(run.address)
+    run.datagram_target = request.target
     if request.timeout >= 0.0:
         run.limit_time(request.timeout)
 
@@ -327,7 +341,26 @@ def _start_tls(run: ProbeRun, request: StartTls) -> Any:
 
 
 def _send(run: ProbeRun, request: Send) -> Any:
+    if request.awaits_turn and run.datagram_target is not None:
+        run.task = run.context.icmp_limits.queue(run.datagram_target, partial(_send_in_turn, run, request))
+        if run.task is not None:
+            run.deadline = NO_DEADLINE
+            return PENDING
+    return _send_now(run, request)
+
+
+def _send_in_turn(run: ProbeRun, request: Send) -> None:
+    try:
+        result = _send_now(run, request)
+    except (ProbeFailed, LocalProbeError) as error:
+        result = error
+    run.on_result(result)
+
+
+def _send_now(run: ProbeRun, request: Send) -> Any:
     assert run.connection is not None
+    if run.datagram_target is not None:
+        run.sent_at = run.reactor.clock()
     result = run.connection.send(request.data)
     return _try(run, "acceptance of our data", request.timeout, result, run.connection.flush)
 
@@ -406,7 +439,7 @@ def _call(run: ProbeRun, request: Call) -> Any:
 
 
 def _warn(run: ProbeRun, request: Warn) -> None:
-    log.warn_ratelimited(f"Check of {request.server}: {request.text}", server=str(request.server))
+    log.frequent_event(f"Check of {request.server}: {request.text}", server=str(request.server))
 
 
 HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {

@@ -43,7 +43,7 @@ COUNTER: Final = (1 << 32) - 1  # heads and tails are unsigned 32-bit numbers th
 # The queues need acquire and release barriers (io_uring(7)), which Python does not have. These processors
 # keep the order of loads, and of stores, without them. Arm, POWER and RISC-V do not.
 ORDERED_MACHINES: Final = frozenset({"x86_64", "i386", "i486", "i586", "i686", "s390x"})
-NOT_PENDING: Final = (None, None, None)
+NOT_PENDING: Final = (None, None, None, False)
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _setup, _enter = _libc["syscall"], _libc["syscall"]
@@ -93,8 +93,9 @@ class Ring:
             self._words[sq[6] // 4 + place] = place
         self._tail = self._submitted = 0
         self._number = self._first_queued = 1
-        # By user_data: who gets the completion, the memory that the kernel reads, and the socket.
-        self._pending: dict[int, tuple[CompletionHandler | None, array[int], SocketType]] = {}
+        # By user_data: who gets the completion, the memory that the kernel reads, the socket, and whether
+        # the chain only connects.
+        self._pending: dict[int, tuple[CompletionHandler | None, array[int], SocketType, bool]] = {}
 
     def close(self) -> None:
         """Cancel everything."""
@@ -102,7 +103,7 @@ class Ring:
         self._queues.close()
         self._entries.close()
         os.close(self.fd)
-        for _handler, _memory, sock in self._pending.values():
+        for _handler, _memory, sock, _is_bare in self._pending.values():
             sock.close()
         self._pending.clear()
 
@@ -113,7 +114,7 @@ class Ring:
         self._number = number + 1
         memory = array("B", address + request)
         start, _length = memory.buffer_info()
-        self._pending[number] = (handler, memory, sock)
+        self._pending[number] = (handler, memory, sock, not request)
         if request:
             CHAIN.pack_into(
                 self._entries, place,
@@ -131,8 +132,8 @@ class Ring:
         The kernel looks up the descriptor at each entry of the chain, so it must stay open until the chain
         has ended: another probe could get its number.
         """
-        _handler, memory, sock = self._pending[number]
-        self._pending[number] = (None, memory, sock)
+        _handler, memory, sock, is_bare = self._pending[number]
+        self._pending[number] = (None, memory, sock, is_bare)
         SQE.pack_into(self._entries, self._reserve(1), ASYNC_CANCEL, SKIP_SUCCESS, 0, -1, 0, number, 0, 0, 0)
         self.submit()
 
@@ -175,8 +176,11 @@ class Ring:
         return count
 
     def _complete(self, number: int, error: int) -> None:
-        handler, _memory, sock = self._pending.pop(number, NOT_PENDING)
-        if handler is not None:
+        handler, _memory, sock, is_bare = self._pending.pop(number, NOT_PENDING)
+        if handler is not None and sock is not None:
+            # Linux 6.12 completes a connect with 0 if an ICMP error arrives while it holds the socket's lock.
+            if not error and is_bare:
+                error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             handler.on_completion(error)
         elif sock is not None:
             sock.close()

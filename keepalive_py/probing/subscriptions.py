@@ -91,6 +91,11 @@ class Probes:
         subscription = self.subscriptions.get(checker)
         return None if subscription is None or subscription.suspended else subscription.due
 
+    def find_overdue(self) -> list[CheckerState]:
+        """Return the checks that have had no verdict for three intervals, because their run does not end."""
+        now = self.engine.clock()
+        return [checker for checker, each in self.subscriptions.items() if each.is_overdue(now)]
+
     def forget_removed(self) -> None:
         """End the subscriptions of checks that a reload has removed."""
         for checker in list(self.subscriptions):

@@ -18,6 +18,7 @@ from keepalive_py.health.service_state import Tier
 from keepalive_py.health.verdict import Unknown
 from keepalive_py.plan.steps import AddService
 from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.system import keeper
 
 __all__ = ["BalancerProblems"]
 
@@ -41,6 +42,7 @@ class BalancerProblems(Component):
         yield from merged(self._services_without_server())
         yield from merged(self._balancer.order.problems(writer.mirror.present))
         yield from merged(self._checks_without_result())
+        yield from merged(self._overdue_checks())
         yield from self._late_checks()
         yield from self._configuration()
 
@@ -63,14 +65,25 @@ class BalancerProblems(Component):
         what = "a check cannot run, so a failure of the server goes unnoticed"
         if not self._balancer.engine.statistics.unknown:
             return
+        known = {each.evidence for each in keeper.current().held() if each.kind == "check_cannot_run"}
         for service in self._balancer.services:
             for server in () if service.suspended else service.servers:
                 for checker in server.checkers:
-                    if isinstance(last := checker.last, Unknown):
+                    if isinstance(last := checker.last, Unknown) and last.detail not in known:
                         where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
                         evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                         remedy = "correct the check, or mend this node: keepalive-ctl checks"
                         yield Problem("check_cannot_run", what, where, evidence, remedy)
+
+    def _overdue_checks(self) -> Iterator[Problem]:
+        what = "a check has given no verdict for three intervals, so a change of the server goes unnoticed"
+        for checker in self._balancer.probes.find_overdue():
+            if (server := checker.server) is not None and (service := server.service) is not None:
+                where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+                kind = checker.config.KIND
+                remedy = "set require_reply" if kind == "UDP_CHECK" else "make the check faster"
+                evidence = f"{kind} {checker.config.label()}".strip() + " waits for its turn"
+                yield Problem("check_overdue", what, where, evidence, f"{remedy}, or raise delay_loop")
 
     def _late_checks(self) -> Iterator[Problem]:
         engine = self._balancer.engine

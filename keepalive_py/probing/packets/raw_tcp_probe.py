@@ -113,6 +113,6 @@ def _open_port(request: RequestWithTcpOption) -> RawPort:
     except OSError as error:
         if error.errno == errno.EPERM:
             raise LocalProbeError(Reason.LOCAL_ERROR, NEEDS_CAPABILITY) from None
-        if error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES):
+        if error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL):
             raise classify_errno(error.errno, "connect") from None
         raise local_error(error.errno or 0, "raw socket") from None

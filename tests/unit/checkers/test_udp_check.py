@@ -28,7 +28,11 @@ def after(config: UdpCheck, reply: object) -> object:
 def test_the_filler_is_sent_when_no_payload_is_configured() -> None:
     wishes, _ = converse(udp_check(check()), None, None, b"x")
     filler = b"keepalived check - keepalived ch"
-    assert wishes == [OpenDatagram(TARGET), Send(filler, 2.0), Receive(256, 2.0, awaits_neighbour=True)]
+    assert wishes == [
+        OpenDatagram(TARGET),
+        Send(filler, 2.0, awaits_turn=True),
+        Receive(256, 2.0, awaits_neighbour=True),
+    ]
 
 
 def test_without_require_reply_silence_is_success() -> None:

@@ -73,3 +73,10 @@ async def test_every_error_of_connect_gets_the_same_verdict(real, monkeypatch):
         assert direct == generated, errno.errorcode[number]
         kinds.add(isinstance(direct, Unknown))
     assert kinds == {True, False}
+
+
+async def test_a_connection_whose_completion_is_late_has_passed(real, monkeypatch):
+    monkeypatch.setattr(Ring, "_complete", lambda *_: None)
+    with ExitStack() as stack:
+        check = TcpCheck(target=server(stack, "127.0.0.1", "accepts"), connect_timeout=0.2)
+        assert await real.ask(check) == PASSED
