@@ -4,7 +4,7 @@
 
 Each program runs on one processor, in a site of its own (see sites.py), and pays for all its processes. Ours
 checks 1,000 servers every 2 s with one worker; keepalived checks 2, because a script takes so long. Exit
-status 1: the ratio is above its limit, or the checks are not on time.
+status 1: the ratio or the memory of a further worker is above its limit, or the checks are not on time.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import argparse
 import sys
 import time
 from contextlib import ExitStack
+from pathlib import Path
 from typing import NamedTuple
 
 from isolated import isolate
@@ -22,6 +23,8 @@ from keepalive_py.cli.client import Client
 
 INTERVAL = 2.0  # seconds
 SERVERS, SCRIPT_SERVERS = 1000, 2
+MAX_WORKER_MEMORY = 30  # MB
+FURTHER_WORKERS = 4
 MAX_RATIO = 1 / 20
 MAX_MEAN_INTERVAL = 1.05 * INTERVAL  # an interval begins at the end of a run
 FUNCTION = """
@@ -65,6 +68,20 @@ def count_others(site: Site) -> int:
     return probes["failed"] + probes["unknown"]
 
 
+def measure_worker(tools: Path, stack: ExitStack) -> float:
+    """Return the megabytes that each further function with aiohttp takes."""
+    totals = []
+    for count in (1, 1 + FURTHER_WORKERS):
+        files = [tools / f"check{number}.py" for number in range(count)]
+        for file in files:
+            file.write_text(FUNCTION)
+        site = Site("keepalive-py", tools, stack)
+        blocks = "\n".join(f"PYTHON_CHECK {{\n call {file}:check\n }}" for file in files)
+        totals.append(measure(site, blocks, 10, 2).memory)
+        site.stop()
+    return (totals[1] - totals[0]) / FURTHER_WORKERS
+
+
 def compare(windows: int) -> bool:
     """Print a table, and return whether a limit is exceeded."""
     with workshop() as tools, ExitStack() as stack:
@@ -81,6 +98,8 @@ def compare(windows: int) -> bool:
             site, f"PYTHON_CHECK {{\n call {file}:check\n connect_timeout 3\n }}", SERVERS, windows
         )
         others = count_others(site)
+        site.stop()
+        worker = measure_worker(tools, stack)
     ratio = ours.cost / theirs.cost
     print("| a request with aiohttp | keepalived, MISC_CHECK | keepalive-py, PYTHON_CHECK |\n|---|--:|--:|")
     print(f"| CPU time of a check | {theirs.cost * 1000:.0f} ms | {ours.cost * 1000:.2f} ms |")
@@ -88,7 +107,9 @@ def compare(windows: int) -> bool:
     print(f"| servers at `delay_loop {INTERVAL:g}` | {SCRIPT_SERVERS} | {SERVERS:,} |")
     print(f"| mean interval | | {ours.interval:.3f} s |\n| runs that did not pass | | {others} |")
     print(f"| workers | | {ours.processes - 1} |\n| memory, with the daemon | | {ours.memory:.0f} MB |")
-    return ratio > MAX_RATIO or ours.interval > MAX_MEAN_INTERVAL or bool(others or theirs.removed)
+    print(f"| memory of a further worker | | {worker:.0f} MB |")
+    is_costly = ratio > MAX_RATIO or worker > MAX_WORKER_MEMORY
+    return is_costly or ours.interval > MAX_MEAN_INTERVAL or bool(others or theirs.removed)
 
 
 if __name__ == "__main__":

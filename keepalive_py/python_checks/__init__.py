@@ -5,9 +5,11 @@
 | where | files | job |
 |---|---|---|
 | daemon | `vetting` | accounts, script security, option files and libraries, when a configuration is read |
-| daemon | `component`, `workers`, `supervisor` | which workers there are; one of them and its runs |
+| daemon | `component`, `workers`, `sharing` | which workers there are |
+| daemon | `supervisor` | one of them and its runs |
 | both | `messages`, `libraries` | what they tell each other; where imports look |
-| worker | `worker`, `importing`, `calling`, `loop` | the process; imports; one run; which check did what |
+| worker | `worker`, `importing`, `calling`, `loop` | the process; imports; one run; the event loop |
+| worker | `concurrent_runs`, `forked_runs` | all runs in that loop; or a process for each |
 | worker | `clients/` | the functions of MYSQL_CHECK, PGSQL_CHECK, LDAP_CHECK and GRPC_CHECK |
 
 A daemon without such checks imports only `component`.

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import errno
+import inspect
 import os
 import ssl
+import threading
 from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
 from typing import Final
 
 from keepalive_py.checkers.called.common import Option
@@ -15,11 +19,12 @@ from keepalive_py.config.secret import Secret, hide
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.probing.errno_map import LOCAL_ERRORS, PEER_ERRORS, LocalProbeError
 from keepalive_py.python_checks import Result, Target
-from keepalive_py.python_checks.importing import CheckFunction
+from keepalive_py.python_checks.importing import CheckFunction, is_async
 from keepalive_py.python_checks.messages import Run
 
-__all__ = ["call", "describe", "secrets_of", "timed_out"]
+__all__ = ["CLEAN_UP_TIME", "call", "describe", "end_calls", "secrets_of", "timed_out"]
 
+CLEAN_UP_TIME: Final = 1.0  # s
 NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)
 
 _tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
@@ -37,6 +42,12 @@ async def call(function: CheckFunction, run: Run) -> Verdict:
         task.cancel()
 
 
+async def end_calls() -> None:
+    """Let the cancelled functions end their sessions, before this process ends."""
+    if _tasks:
+        await asyncio.wait(_tasks, timeout=CLEAN_UP_TIME)
+
+
 def timed_out(run: Run) -> Failed:
     return Failed(Reason.TIMEOUT, f"no result within {run.timeout:g} s")
 
@@ -49,9 +60,32 @@ async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
     options = {each.name: getattr(each.value, "text", str(each.value)) for each in run.options}
     secrets = secrets_of(run.options)
     try:
-        return _judge_result(await function(Target(run.address, run.port, options)), secrets)
+        target = Target(run.address, run.port, options)
+        result = function(target) if is_async(function) else await _call_in_thread(function, target)
+        return _judge_result(await result if inspect.isawaitable(result) else result, secrets)
     except BaseException as error:  # sys.exit() must not end the worker
         return _judge_error(error, secrets)
+
+
+async def _call_in_thread(function: CheckFunction, target: Target) -> object:
+    """Use no pool: a thread cannot be cancelled, and one that hangs must not keep other runs waiting."""
+    outcome: Future[tuple[object, BaseException | None]] = Future()
+    outcome.set_running_or_notify_cancel()
+
+    def work() -> None:
+        try:
+            outcome.set_result((function(target), None))
+        except BaseException as error:  # a future of asyncio refuses or converts some exceptions
+            outcome.set_result((None, error))
+
+    try:
+        threading.Thread(target=contextvars.copy_context().run, args=(work,), daemon=True).start()
+    except RuntimeError as refusal:
+        raise LocalProbeError(Reason.LOCAL_ERROR, str(refusal)) from None
+    result, error = await asyncio.wrap_future(outcome)
+    if error is not None:
+        raise error
+    return result
 
 
 def _judge_result(result: object, secrets: list[str]) -> Verdict:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.probing import Engine
-from keepalive_py.problem import Problem
 from keepalive_py.system import late_imports
 
 if TYPE_CHECKING:
@@ -44,10 +42,7 @@ class PythonChecks(Component):
 
     async def configure(self, config: Config) -> None:
         if self._workers is not None:
-            self._workers.retire_former()
-
-    def problems(self) -> Iterable[Problem]:
-        return () if self._workers is None else self._workers.problems()
+            await self._workers.configure()
 
     async def close(self, *, keep_table: bool) -> None:
         if self._workers is not None:

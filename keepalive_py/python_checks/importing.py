@@ -8,7 +8,7 @@ import os
 import sys
 import sysconfig
 import traceback
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Final
@@ -16,9 +16,9 @@ from typing import Final
 from keepalive_py.checkers.called.common import Function
 from keepalive_py.notify.security import is_safe
 
-__all__ = ["CheckFunction", "Importer", "SafeFilesOnly", "describe_import_error", "require_safe"]
+__all__ = ["CheckFunction", "Importer", "SafeFilesOnly", "describe_import_error", "is_async", "require_safe"]
 
-CheckFunction = Callable[..., Awaitable[object]]
+CheckFunction = Callable[..., object]
 PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
 STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 
@@ -37,14 +37,26 @@ class Importer:
         found: CheckFunction | None = getattr(module, name, None)
         if found is None:
             raise ImportError(f"{place} has no function `{name}`")
-        candidates = (found, inspect.unwrap(found), type(found).__call__)
-        if not any(map(inspect.iscoroutinefunction, candidates)):
-            raise TypeError(f"{_place_of(found) or place}: `{name}` must be defined with `async def`")
+        if not callable(found) or inspect.isgeneratorfunction(found) or inspect.isasyncgenfunction(found):
+            raise TypeError(
+                f"{_place_of(found) or place}: `{name}` must be a function that returns its result"
+            )
         try:
             inspect.signature(found, follow_wrapped=False).bind(None)
         except TypeError:
             raise TypeError(f"{_place_of(found) or place}: `{name}` must take one argument") from None
         return found
+
+    def forget(self, function: Function) -> None:
+        """Have the next `load` execute the function's module again, and the modules beside its file."""
+        self._modules.clear()
+        sys.modules.pop(function.name.rpartition(":")[0], None)
+        if function.file is not None:
+            directory = os.path.dirname(function.file)
+            for name, module in list(sys.modules.items()):
+                file = getattr(module, "__file__", None) or ""
+                if file == f"{directory}/{name}.py":
+                    del sys.modules[name]
 
     def _execute(self, path: str) -> ModuleType:
         if path not in self._modules:
@@ -59,6 +71,11 @@ class Importer:
             exec(compile(self.sources[path].encode("latin-1"), path, "exec", dont_inherit=True), vars(module))
             self._modules[path] = module
         return self._modules[path]
+
+
+def is_async(function: CheckFunction) -> bool:
+    candidates = (function, inspect.unwrap(function), type(function).__call__)
+    return any(map(inspect.iscoroutinefunction, candidates))
 
 
 def _place_of(function: object) -> str:

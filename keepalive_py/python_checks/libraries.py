@@ -8,12 +8,12 @@ import sys
 from importlib.machinery import PathFinder
 from typing import Final
 
-__all__ = ["EXTRAS", "find_missing", "search_path"]
+__all__ = ["EXTRAS", "find_missing", "find_module", "named_directories", "search_path"]
 
 # The modules of each extra, and what installs them, as in setup.cfg.
 EXTRAS: Final = {
     "mysql": {"aiomysql": "aiomysql[rsa]>=0.3"},
-    "pgsql": {"asyncpg": "asyncpg>=0.29"},
+    "pgsql": {"asyncpg": "asyncpg>=0.32"},
     "ldap": {"ldap3": "ldap3>=2.9.1"},
     "grpc": {"grpclib": "grpclib>=0.4.7", "google.protobuf": "protobuf>=4"},
 }
@@ -22,15 +22,19 @@ LOCAL_LIBRARIES: Final = "/usr/local/lib/keepalive-py"
 DEBIAN_LIBRARIES: Final = "/usr/lib/python3/dist-packages"
 
 
+def named_directories() -> list[str]:
+    return [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(":") if each]
+
+
 def search_path() -> list[str]:
     """Return the directories that a worker searches after those of its interpreter."""
-    named = [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(":") if each]
+    named = named_directories()
     return [*named, LOCAL_LIBRARIES, DEBIAN_LIBRARIES] if sys.prefix == PACKAGE_PREFIX else named
 
 
 def find_missing(extra: str) -> str:
     """Return the command that installs an extra, or "" if it is installed. Import nothing."""
-    if all(map(_is_installed, EXTRAS[extra])):
+    if all(find_module(each, [*sys.path, *search_path()]) is not None for each in EXTRAS[extra]):
         return ""
     requirements = shlex.join(EXTRAS[extra].values())
     if sys.prefix == PACKAGE_PREFIX:
@@ -38,7 +42,8 @@ def find_missing(extra: str) -> str:
     return f"{shlex.quote(sys.executable)} -m pip install {requirements}"
 
 
-def _is_installed(module: str) -> bool:
+def find_module(module: str, directories: list[str]) -> str | None:
+    """Return the file of a module, "" for a package without one, or None. Import nothing."""
     *packages, name = module.split(".")
-    directories = [os.path.join(each, *packages) for each in (*sys.path, *search_path())]
-    return PathFinder.find_spec(name, directories) is not None
+    spec = PathFinder.find_spec(name, [os.path.join(each, *packages) for each in directories])
+    return None if spec is None else spec.origin or ""

@@ -1,7 +1,7 @@
-"""The event loop of a worker. It knows which check each callback belongs to.
+"""The event loop of a worker. It knows the run that each callback belongs to, and how long it was held up.
 
-The tasks and timers of a run inherit CURRENT. With it the loop names the check that blocks, crashes or leaks,
-and gives the connections of any asyncio library the source of their check (`bindto`, `bind_if`, `fwmark`).
+The tasks, timers and threads of a run inherit CURRENT. With it the connections of any library get the source
+of their check (`bindto`, `bind_if`, `fwmark`), and those of our clients its address and `sni_name`.
 """
 
 from __future__ import annotations
@@ -10,116 +10,120 @@ import asyncio
 import os
 import resource
 import selectors
-import socket
+import sys
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable
 from contextvars import Context, ContextVar
+from functools import cache
 from typing import Any, Final, TypeVarTuple
 
 from keepalive_py.checkers.operations import ANYWHERE
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.probing.sockets import set_source
-from keepalive_py.python_checks.messages import MAX_RUNNING, Request
+from keepalive_py.python_checks.calling import call, timed_out
+from keepalive_py.python_checks.importing import CheckFunction
+from keepalive_py.python_checks.messages import HEARTBEAT, Run
 
-__all__ = ["CURRENT", "MIN_STALL", "Running", "WorkerLoop"]
+__all__ = ["MIN_STALL", "Running", "WorkerLoop", "perform"]
 
 MIN_STALL: Final = 0.25  # s without a look at the sockets
-MAX_MEMORY: Final = 512  # MB more than after the imports
-MAX_DESCRIPTORS: Final = 4 * MAX_RUNNING
-MAX_THREADS: Final = MAX_RUNNING + 100
+MIN_SLEEP: Final = 0.005  # s of a callback that count as blocking
+MIN_WORK: Final = 0.04  # the same if it computes, or may have waited for the lock of the interpreter
 
 Ts = TypeVarTuple("Ts")
 
 
 @dataclass(slots=True)
 class Running:
-    """A run. `busy`: the seconds of its callbacks; `longest`: those of the longest one."""
+    """A run. `blocked`: the seconds for which its own callbacks have blocked the loop."""
 
-    request: Request
-    busy: float = 0.0
-    longest: float = 0.0
+    run: Run
+    blocked: float = 0.0
     local_error: LocalProbeError | None = None
 
 
 CURRENT: Final[ContextVar[Running | None]] = ContextVar("run", default=None)
 
 
-class Resource:
-    """Charges each new peak of a resource to the check that has caused it, less `free` for each callback."""
-
-    def __init__(self, text: str, measure: Callable[[], float], limit: float, free: int = 0) -> None:
-        self.text = text
-        self._measure = measure
-        self._first = self._peak = measure()
-        self._limit = limit
-        self._free = free
-        self._charges: Counter[int] = Counter()
-
-    def is_exhausted_by(self, key: int) -> bool:
-        if (now := self._measure()) <= self._peak:
-            return False
-        self._charges[key] += round(now - self._peak) - self._free
-        self._peak = now
-        return now - self._first > self._limit
-
-    def find_culprit(self) -> int:
-        """Return the key of the check that has taken most of it, or 0."""
-        key, charge = self._charges.most_common(1)[0]
-        return key if charge > self._limit / 2 else 0
-
-
-def _peak_kilobytes() -> int:
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-
-
-def _first_free_descriptor() -> float:
+async def perform(function: CheckFunction, running: Running) -> Verdict:
+    """Make `running` the run of the current task, and return its verdict."""
+    run, began = running.run, time.monotonic()
+    CURRENT.set(running)
+    if run.source != ANYWHERE:
+        _watch_sockets()
     try:
-        os.close(descriptor := os.dup(0))
-    except OSError:
-        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return descriptor
+        verdict = await call(function, run)
+    except (Exception, asyncio.CancelledError) as error:  # the daemon waits for a verdict
+        return Unknown(Reason.LOCAL_ERROR, f"the run could not be judged: {type(error).__name__}")
+    if running.local_error is not None:
+        return Unknown(running.local_error.reason, running.local_error.detail)
+    is_late = running.blocked > run.timeout or time.monotonic() - began > run.timeout + MIN_STALL
+    return timed_out(run) if is_late else verdict
+
+
+@cache
+def _watch_sockets() -> None:
+    sys.addaudithook(_set_source)
+
+
+def _set_source(event: str, arguments: tuple[Any, ...]) -> None:
+    """Bind a socket that is about to reach the server, unless the function has bound it."""
+    if event in ("socket.connect", "socket.sendto") and (running := CURRENT.get()):
+        (sock, address), run = arguments, running.run
+        if address[:1] == (run.address,) and run.source != ANYWHERE and not sock.getsockname()[1]:
+            try:
+                set_source(sock, run.source)
+            except LocalProbeError as error:
+                running.local_error = error  # the function may catch it
+                raise
 
 
 class StallClock(selectors.EpollSelector):
-    """Adds up the long times in which the loop could not look at its sockets."""
+    """Adds up the long times in which the loop could not look at its sockets, whatever the cause."""
 
     _total = 0.0
     _woken_at = 0.0
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._usage = resource.getrusage(resource.RUSAGE_THREAD)
+
     def stalled(self) -> float:
         busy = time.monotonic() - self._woken_at if self._woken_at else 0.0
         return self._total + (busy if busy >= MIN_STALL else 0.0)
+
+    def blocking_part(self, seconds: float) -> float:
+        """Return how much of the callback that has just ended is its own doing, and not a busy host's."""
+        before, now = self._usage, resource.getrusage(resource.RUSAGE_THREAD)
+        self._usage = now
+        if now.ru_nvcsw == before.ru_nvcsw:  # it has never slept
+            seconds = min(seconds, now.ru_utime + now.ru_stime - before.ru_utime - before.ru_stime)
+        elif threading.active_count() == 1:
+            return seconds
+        return seconds if seconds >= MIN_WORK else 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         self._total, began = self.stalled(), time.monotonic()
         ready = super().select(timeout)
         # A process that was stopped wakes late.
         self._woken_at = time.monotonic() if timeout is None else min(time.monotonic(), began + timeout)
+        self._usage = resource.getrusage(resource.RUSAGE_THREAD)
         return ready
 
 
 class WorkerLoop(asyncio.SelectorEventLoop):
-    """`marks` are those of `messages.MARKS`."""
+    """`on_blocked` gets the seconds of each callback that has blocked. `on_progress` is called at each
+    HEARTBEAT while callbacks run, also within a long turn of the loop."""
 
     def __init__(self) -> None:
         self.clock = StallClock()
-        self.marks: Any = [0, 0]
-        self._resources: tuple[Resource, ...] = ()
-        self._on_exhausted: Callable[[int, str], None] = lambda key, text: None
+        self.on_blocked: Callable[[float], None] = lambda seconds: None
+        self.on_progress: Callable[[], None] = lambda: None
+        self._progress_due = 0.0
         super().__init__(self.clock)
-
-    def watch_resources(self, on_exhausted: Callable[[int, str], None]) -> None:
-        """Call `on_exhausted` once, with the key of the leaking check or 0, and with what has leaked."""
-        descriptors = min(MAX_DESCRIPTORS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4)
-        self._on_exhausted = on_exhausted
-        self._resources = (
-            Resource(f"{MAX_MEMORY} MB of memory", _peak_kilobytes, MAX_MEMORY << 10),
-            Resource(f"{descriptors} descriptors", _first_free_descriptor, descriptors, free=1),
-            Resource(f"{MAX_THREADS} threads", threading.active_count, MAX_THREADS),
-        )
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -132,40 +136,33 @@ class WorkerLoop(asyncio.SelectorEventLoop):
         return super().call_at(when, self._execute, callback, args, context=context)
 
     def _execute(self, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
-        if (running := CURRENT.get()) is None:
-            callback(*args)
-            return
-        self.marks[0], began = running.request.key, time.monotonic()
+        began, modules = time.monotonic(), len(sys.modules)
         try:
             callback(*args)
-        except (SystemExit, KeyboardInterrupt):  # in a task of the function; the mark names it
+        except (SystemExit, KeyboardInterrupt):  # in a task of the function
             os._exit(1)
-        finally:
-            self.marks[0], seconds = 0, time.monotonic() - began
-            running.busy += seconds
-            running.longest = max(running.longest, seconds)
-            self._charge(running.request.key)
+        ended = time.monotonic()
+        if ended - began >= MIN_SLEEP:
+            seconds, running = self.clock.blocking_part(ended - began), CURRENT.get()
+            if seconds and running and len(sys.modules) == modules:  # an import does not recur
+                running.blocked += seconds
+                self.on_blocked(seconds)
+        if ended >= self._progress_due:
+            self._progress_due = ended + HEARTBEAT
+            self.on_progress()
 
-    def _charge(self, key: int) -> None:
-        for each in self._resources:
-            if each.is_exhausted_by(key):
-                self._resources = ()
-                self._on_exhausted(each.find_culprit(), each.text)
-                return
+    # The client libraries have one argument for the address and for the name in the certificate.
 
-    async def sock_connect(self, sock: socket.socket, address: Any) -> None:
-        running = CURRENT.get()
-        if running and (run := running.request.run).source != ANYWHERE and address[0] == run.address:
-            try:
-                set_source(sock, run.source)
-            except LocalProbeError as error:
-                running.local_error = error  # the function may catch it
-                raise
-        await super().sock_connect(sock, address)
+    async def create_connection(
+        self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+    ) -> Any:
+        if (running := CURRENT.get()) and (tls := running.run.function.tls):
+            host = host and running.run.address
+            if options.get("ssl"):
+                options["server_hostname"] = tls.server_name or ""
+        return await super().create_connection(protocol_factory, host, port, **options)
 
-    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
-        """Resolve `sni_name` to the server: the client libraries have one argument for both."""
-        running = CURRENT.get()
-        if running and (tls := running.request.run.function.tls) and host == tls.server_name:
-            return socket.getaddrinfo(running.request.run.address, port, **options)
-        return await super().getaddrinfo(host, port, **options)
+    async def start_tls(self, *arguments: Any, **options: Any) -> Any:
+        if (running := CURRENT.get()) and (tls := running.run.function.tls):
+            options["server_hostname"] = tls.server_name
+        return await super().start_tls(*arguments, **options)

@@ -8,17 +8,17 @@ answers in JSON, with a list that begins with one of these words:
 | `importing` | index in `Setup.functions` | before each import |
 | `unusable` | index, text | after an import that failed |
 | `ready` | the text of each file that a `call` names, by its path | after all imports |
-| `verdict` | number of the request, `encode_verdict`, whether it has blocked the loop | after each run |
-| `exhausted` | key of the leaking check or 0, text | at a limit; the daemon then ends the worker |
+| `verdict` | number of the request, `encode_verdict` | after each run |
+| `alive` | | at each HEARTBEAT while it has runs |
+| `stalled`, `exhausted` | what the function does | at a limit; the daemon then ends the worker |
 | `warning` | text | for the log |
 
-A worker that blocks or has crashed says nothing. So it keeps MARKS in memory that the daemon can read.
+None from the daemon asks the worker to end.
 """
 
 from __future__ import annotations
 
 import json
-import struct
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -29,16 +29,26 @@ from keepalive_py.config.model import SslFiles
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 
-__all__ = ["MARKS", "MAX_RUNNING", "Request", "Run", "Setup", "decode_verdict", "dumps", "encode_verdict"]
+__all__ = [
+    "HEARTBEAT",
+    "IMPORT_TIMEOUT",
+    "MAX_RUNNING",
+    "Request",
+    "Run",
+    "Setup",
+    "decode_verdict",
+    "dumps",
+    "encode_verdict",
+]
 
-# The key of the check whose code is being executed, or 0; and the number of the last request that has begun.
-MARKS: Final = struct.Struct("qq")
+HEARTBEAT: Final = 0.25  # s
+IMPORT_TIMEOUT: Final = 20.0  # s for the start, and for each import
 MAX_RUNNING: Final = 1000  # runs at a time in one worker
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The first message. `sources` replace the files of their paths. `marks` is a descriptor."""
+    """The first message. `sources` replace the files of their paths. `forks`: a process for each run."""
 
     runs_as: RunsAs
     functions: tuple[Function | None, ...]  # None: it is known to be unusable
@@ -46,8 +56,8 @@ class Setup:
     search_path: tuple[str, ...]
     environment: Mapping[str, str]
     ssl_files: SslFiles | None
-    marks: int
     shows_output: bool
+    forks: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,17 +78,10 @@ class Run:
             check.function(), address, port, check.all_options(), check.connect_timeout, source_of(check)
         )
 
-    def key(self) -> int:
-        """Return a number that is the same for all runs of a check, and never 0."""
-        return hash(self) or 1
-
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """`key` is that of the run in the daemon: hashes differ between processes."""
-
     number: int
-    key: int
     run: Run
 
 

@@ -1,7 +1,7 @@
-"""One worker of Python checks, as the daemon sees it: its imports, its runs, and who is to blame for its end.
+"""One worker of Python checks, as the daemon sees it: its imports, its runs, and its end.
 
-The worker answers each request within its timeout. If it does not, or ends, the check that its marks name has
-failed, and all others are unknown.
+A worker that stalls, or crashes or leaks for the second time, is replaced by one that forks for each run. The
+runs that it has interrupted have no verdict yet, so the next worker gets them.
 """
 
 from __future__ import annotations
@@ -17,30 +17,45 @@ from typing import Final
 
 from keepalive_py.checkers.called.common import Function
 from keepalive_py.dataclasses import replace
-from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.printable import printable
 from keepalive_py.probing import Engine
-from keepalive_py.python_checks.messages import MARKS, Request, Run, Setup, decode_verdict
+from keepalive_py.problem import Problem
+from keepalive_py.python_checks.calling import CLEAN_UP_TIME
+from keepalive_py.python_checks.messages import (
+    HEARTBEAT,
+    IMPORT_TIMEOUT,
+    MAX_RUNNING,
+    Request,
+    Run,
+    Setup,
+    decode_verdict,
+)
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import WorkerProcess
 
 __all__ = ["Supervisor", "Ticket"]
 
 MODULE: Final = "keepalive_py.python_checks.worker"
-IMPORT_TIMEOUT: Final = 20.0  # s for the start, and for each import
-GRACE: Final = 1.0  # s after the timeout of a run, until the worker counts as blocked
+MAX_SILENCE: Final = 1.5  # s until a worker with runs counts as blocked
+RELAPSE_TIME: Final = 600.0  # s; a single end can be the work of an operator, or of a very slow leak
 MAX_WAIT: Final = 60.0  # s of a run in the queue
 INTERRUPTED: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or has ended during the check")
+CRASHES: Final = "crashes its worker"
+STALL_REMEDY: Final = (
+    "define a function that waits with `def` instead of `async def`, end its loops, and reload"
+)
+END_REMEDY: Final = "correct the function, and reload; keepalive-ctl checks try shows its output"
 
 
 class Ticket:
     """A run from its request to its verdict. A cancelled one that has begun goes on, to leave cleanly."""
 
-    __slots__ = ("_engine", "_on_result", "_timer", "is_cancelled", "key", "run")
+    __slots__ = ("_engine", "_on_result", "_timer", "is_cancelled", "run")
 
     def __init__(self, run: Run, engine: Engine, on_result: Callable[[Verdict], None]) -> None:
         self.run = run
-        self.key = run.key()
         self.is_cancelled = False
         self._engine = engine
         self._on_result = on_result
@@ -60,31 +75,31 @@ class Ticket:
 
 
 class Supervisor(WorkerProcess):
-    """`limit`: runs at a time. `on_conduct` gets the key of a check, and whether it has disturbed the worker.
+    """`errors` has the functions that cannot be used. `setup` gains the files that the worker has read, so
+    that a restart continues with the code that the last reload has accepted. `on_error` is called if an
+    import fails at a restart."""
 
-    `errors` has the functions that cannot be used. `setup` gains the files that the worker has read, so that
-    a restart continues with the code that the last reload has accepted.
-    """
-
-    def __init__(self, title: str, setup: Setup, limit: int, on_conduct: Callable[[int, bool], None]) -> None:
-        super().__init__(title, MODULE, self._on_message, self._on_start)
+    def __init__(self, name: str, setup: Setup, on_error: Callable[[], None]) -> None:
+        super().__init__(f"Check worker of {name}", MODULE, self._on_message, self._on_start)
         self.loads = json.loads
+        self.name = name
+        self._on_error = on_error
+        self.setup = setup
         self.errors: dict[Function, str] = {}
         self.imported = asyncio.Event()  # set once the first worker is ready or has failed
-        self.setup = replace(setup, marks=os.memfd_create("marks"))
-        self.descriptors = (self.setup.marks,)
+        self.is_ready = False
         self.waiting: dict[Ticket, None] = {}
-        self._limit = limit
-        self._on_conduct = on_conduct
+        self._isolation = Condition()
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count(1)
         self._running: dict[int, Ticket] = {}
         self._idle = asyncio.Event()
-        self.is_ready = False
         self._importing: Function | None = None
         self._import_timer: asyncio.TimerHandle | None = None
-        self._heard_at = 0.0
-        self._starting = self._loop.create_task(self.start(), name=title)
+        self._watchdog: asyncio.TimerHandle | None = None
+        self._silence = 0.0
+        self._lost_at: float | None = None
+        self._starting = self._loop.create_task(self.start(), name=self.title)
 
     async def start(self) -> None:
         await super().start()
@@ -104,15 +119,17 @@ class Supervisor(WorkerProcess):
         ticket.finish(Unknown(Reason.LOCAL_ERROR, f"{self.title} was not free for {MAX_WAIT:g} s"))
 
     def _send_waiting(self) -> None:
-        while self.waiting and self.is_ready and len(self._running) < self._limit:
+        while self.waiting and self.is_ready and len(self._running) < MAX_RUNNING:
             del self.waiting[ticket := next(iter(self.waiting))]
             if (error := self.errors.get(ticket.run.function)) or ticket.is_cancelled:
                 ticket.finish(Unknown(Reason.LOCAL_ERROR, error or ""))
                 continue
             number = next(self._numbers)
             self._running[number] = ticket
-            ticket.set_timer(self._loop.call_later(ticket.run.timeout + GRACE, self._on_overdue, number))
-            self.send(Request(number, ticket.key, ticket.run))
+            ticket.set_timer(None)
+            self.send(Request(number, ticket.run))
+            if self._watchdog is None:
+                self._watchdog = self._loop.call_later(HEARTBEAT, self._watch)
 
     def _finish(self, number: int, verdict: Verdict) -> None:
         self._running.pop(number).finish(verdict)
@@ -120,48 +137,52 @@ class Supervisor(WorkerProcess):
         if not self._running:
             self._idle.set()
 
-    def _on_overdue(self, number: int) -> None:
-        """End the worker, unless it still answers, or the check that blocks it has time left."""
-        ticket, (key, _) = self._running[number], self._read_marks()
-        is_silent = self._loop.time() - self._heard_at >= GRACE
-        is_another = key != ticket.key and any(each.key == key for each in self._running.values())
-        if is_silent and not is_another:
-            text = f"the function blocked its worker for more than {ticket.run.timeout:g} s"
-            self._blame(key, Failed(Reason.TIMEOUT, text))
-            self.kill()
-        else:
+    # Failures of the worker.
+
+    def _watch(self) -> None:
+        """Count calls instead of reading the clock, so that a pause of the daemon is no silence."""
+        self._silence += HEARTBEAT
+        if self._running and self._silence > (IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE):
+            self._replace("blocks the event loop", is_stall=True)
+        self._watchdog = self._loop.call_later(HEARTBEAT, self._watch) if self._running else None
+
+    def _replace(self, cause: str, *, is_stall: bool) -> None:
+        if not self.is_ready:
+            return
+        self.is_ready = False
+        self.kill()
+        if self.setup.forks or self.is_stopping:
+            self._interrupt()
+            return
+        if is_stall or (self._lost_at is not None and self._loop.time() - self._lost_at < RELAPSE_TIME):
+            self.setup = replace(self.setup, forks=True)
+            what = f"the function {cause}, so each run gets a process and new globals"
+            remedy = STALL_REMEDY if is_stall else END_REMEDY
+            self._isolation.report(Problem("check_isolated", what, self.name, remedy=remedy))
+        elif cause != CRASHES:
+            log.event(f"{self.title} {cause}: replacing it", kind="worker")
+        self._lost_at, self._delay = self._loop.time(), 0.0
+        interrupted, self._running = self._running, {}
+        for ticket in interrupted.values():
+            self.submit(ticket)
+
+    def _interrupt(self) -> None:
+        self.is_ready = False
+        for number in list(self._running):
             self._finish(number, INTERRUPTED)
-
-    def _blame(self, key: int, verdict: Failed) -> None:
-        """End all runs. Without a `key`, all that have begun are suspects; an isolated one has failed."""
-        self.is_ready, (_, last) = False, self._read_marks()
-        begun = [each.key for number, each in self._running.items() if number <= last]
-        if not key and self._limit == 1 and begun:
-            key = begun[0]
-        for suspect in [key] if key else begun:
-            self._on_conduct(suspect, True)
-            self._delay = 0.0  # the cause is known, and will not be in this worker again at once
-        for number, ticket in list(self._running.items()):
-            self._finish(number, verdict if ticket.key == key else INTERRUPTED)
-
-    def _read_marks(self) -> tuple[int, int]:
-        key, number = MARKS.unpack(os.pread(self.setup.marks, MARKS.size, 0).ljust(MARKS.size, b"\0"))
-        return key, number
 
     # Messages.
 
     def _on_start(self) -> None:
-        os.pwrite(self.setup.marks, bytes(MARKS.size), 0)
         functions = tuple(None if each in self.errors else each for each in self.setup.functions)
         self.send(replace(self.setup, functions=functions))
         self._limit_import(None)
 
     def _on_message(self, message: object) -> None:
-        self._heard_at = self._loop.time()
+        self._silence = 0.0
         match message:
-            case ["verdict", int(number), fields, bool(has_blocked)]:
+            case ["verdict", int(number), fields]:
                 if number in self._running:
-                    self._on_conduct(self._running[number].key, has_blocked)
                     self._finish(number, decode_verdict(fields))
             case ["importing", int(index)]:
                 self._limit_import(self.setup.functions[index])
@@ -172,22 +193,10 @@ class Supervisor(WorkerProcess):
                 self.setup, self.is_ready = replace(self.setup, sources=sources), True
                 self.imported.set()
                 self._send_waiting()
-            case ["exhausted", int(key), str(text)]:
-                log.warning(f"{self.title} uses more than {printable(text)}: replacing it", kind="worker")
-                self._on_exhausted(key, text)
+            case ["stalled" | "exhausted" as word, str(text)]:
+                self._replace(printable(text), is_stall=word == "stalled")
             case ["warning", str(text)]:
-                log.warn_ratelimited(f"{self.title}: {printable(text)}", kind="worker")
-
-    def _on_exhausted(self, key: int, text: str) -> None:
-        if key or self._limit == 1:
-            self._blame(key, Failed(Reason.FAULT, f"the function has leaked {text}"))
-        self._interrupt()
-        self.kill()
-
-    def _interrupt(self) -> None:
-        self.is_ready = False
-        for number in list(self._running):
-            self._finish(number, INTERRUPTED)
+                log.frequent_event(f"{self.title}: {printable(text)}", kind="worker")
 
     # Imports.
 
@@ -208,6 +217,8 @@ class Supervisor(WorkerProcess):
     def _set_unusable(self, function: Function | None, text: str) -> None:
         if function is not None:
             self.errors.setdefault(function, printable(text))
+            if self.restarts:
+                self._on_error()
 
     # The end.
 
@@ -225,8 +236,7 @@ class Supervisor(WorkerProcess):
     def _on_close(self) -> None:
         assert self.pid is not None
         self._kill_group(self.pid)
-        if self.is_ready:
-            self._blame(self._read_marks()[0], Failed(Reason.KILLED, "the function crashed its worker"))
+        self._replace(CRASHES, is_stall=False)
         self._set_unusable(self._importing, "the import crashed the worker")
         self._end_imports()
         self.imported.set()
@@ -235,6 +245,7 @@ class Supervisor(WorkerProcess):
     async def retire(self) -> None:
         """End the worker when the runs that have begun are over, or when this call is cancelled."""
         self.is_stopping = True
+        self._isolation.forget()
         try:
             await self._starting
             for ticket in self.waiting:
@@ -244,7 +255,12 @@ class Supervisor(WorkerProcess):
             if self._running:
                 await self._idle.wait()
         finally:
+            was_ready = self.is_ready
             self._interrupt()
-            self.kill()
-            await self.stop()
-            os.close(self.setup.marks)
+            self.send(None)
+            last_resort = self._loop.call_later(CLEAN_UP_TIME if was_ready else 0.0, self.kill)
+            try:
+                await self.stop()
+            finally:
+                last_resort.cancel()
+                self.kill()

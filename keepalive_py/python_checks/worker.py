@@ -1,4 +1,4 @@
-"""The process that runs the Python checks of one user.
+"""The process that runs one function, or the functions that share their globals.
 
 It starts as the daemon's user, loads our own functions and their keys, and becomes the user of the checks.
 Only then does it import their code.
@@ -7,10 +7,9 @@ Only then does it import their code.
 from __future__ import annotations
 
 import asyncio
+import codecs
 import contextlib
-import ctypes
 import faulthandler
-import mmap
 import os
 import pwd
 import resource
@@ -18,18 +17,17 @@ import signal
 import ssl
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
 import structlog
 
 from keepalive_py.checkers.called.common import Function, RunsAs
-from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
 from keepalive_py.probing.tls import client_context
-from keepalive_py.python_checks.calling import call, describe, secrets_of, timed_out
+from keepalive_py.python_checks.calling import describe, secrets_of
+from keepalive_py.python_checks.concurrent_runs import MAX_THREADS, ConcurrentRuns
+from keepalive_py.python_checks.forked_runs import ForkedRuns, end_with_parent
 from keepalive_py.python_checks.importing import (
     CheckFunction,
     Importer,
@@ -37,16 +35,13 @@ from keepalive_py.python_checks.importing import (
     describe_import_error,
     require_safe,
 )
-from keepalive_py.python_checks.loop import CURRENT, MAX_THREADS, MIN_STALL, Running, WorkerLoop
-from keepalive_py.python_checks.messages import MARKS, Request, Setup, dumps, encode_verdict
+from keepalive_py.python_checks.loop import WorkerLoop
+from keepalive_py.python_checks.messages import HEARTBEAT, Request, Setup, dumps
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.worker import IGNORED_SIGNALS, Channel, run_worker
 
-PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
-MAX_DATA_BYTES: Final = 3 << 30  # ends an allocation without end; the loop notices smaller leaks
+MAX_DATA_BYTES: Final = 3 << 30  # ends an allocation without end; smaller leaks are noticed after a run
 THREAD_STACK_BYTES: Final = 1 << 20
-MAX_BLOCKING: Final = 0.5  # s of one callback
-MIN_STALLED_PART: Final = 0.25  # of a run, from which its failure may be due to the stall
 
 
 class Worker:
@@ -57,12 +52,11 @@ class Worker:
         self._importer = Importer(setup.sources)
         self._functions: dict[Function, CheckFunction] = {}
         self._secrets: set[str] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._heartbeat: asyncio.TimerHandle | None = None
+        self.runs: ConcurrentRuns | ForkedRuns
 
     def start(self) -> None:
         setup = self._setup
-        self._loop.marks = memoryview(mmap.mmap(setup.marks, MARKS.size)).cast("q")
-        os.close(setup.marks)
         self._loop.set_exception_handler(self._on_stray_exception)
         self._loop.set_default_executor(ThreadPoolExecutor(2 * MAX_THREADS))
         _prepare_process(setup)
@@ -79,8 +73,17 @@ class Worker:
                 sys.meta_path.insert(0, SafeFilesOnly)
             self._import(is_ours=False)
         # A change of the user clears this setting. A function that blocks would outlive a killed daemon.
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        self._loop.watch_resources(lambda key, text: self._channel.send(["exhausted", key, text]))
+        end_with_parent()
+        if setup.forks:
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:  # those of the imports
+                task.cancel()
+            for function in self._functions:
+                if not function.is_ours:
+                    self._importer.forget(function)
+            self.runs = ForkedRuns(self._load_again, self._channel.send)
+        else:
+            self.runs = ConcurrentRuns(self._loop, self._functions, self._channel.send)
+        self._loop.on_progress = self._on_progress
         self._channel.send(["ready", self._importer.sources])
 
     def _import(self, *, is_ours: bool) -> None:
@@ -98,34 +101,25 @@ class Worker:
         loaded = self._importer.load(function)
         if (tls := function.tls) is None:
             return loaded
-        client_context.cache_clear()  # a client may change its context
         context: ssl.SSLContext = client_context(self._setup.ssl_files, tls.verify, tls.ca_file)
         return partial(loaded, context=context, server_name=tls.server_name)
 
-    def begin(self, request: Request) -> None:
-        self._loop.marks[1] = request.number
-        self._secrets.update(secrets_of(request.run.options))
-        running, context = Running(request), Context()
-        context.run(CURRENT.set, running)
-        task = self._loop.create_task(self._run(running), context=context)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+    def _load_again(self, function: Function) -> CheckFunction:
+        return self._functions[function] if function.is_ours else self._importer.load(function)
 
-    async def _run(self, running: Running) -> None:
-        run, clock = running.request.run, self._loop.clock
-        began, stalled = time.monotonic(), clock.stalled()
-        verdict: Verdict = await call(self._functions[run.function], run)
-        seconds, stalled = time.monotonic() - began, clock.stalled() - stalled - running.busy
-        if running.busy > run.timeout:
-            verdict = Failed(Reason.TIMEOUT, f"the function blocked its worker for {running.busy:.1f} s")
-        elif seconds > run.timeout + MIN_STALL:
-            verdict = timed_out(run)
-        if running.local_error is not None:
-            verdict = Unknown(running.local_error.reason, running.local_error.detail)
-        elif isinstance(verdict, Failed) and running.busy <= run.timeout and _is_excused(stalled, seconds):
-            verdict = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check")
-        has_blocked = running.longest > MAX_BLOCKING
-        self._channel.send(["verdict", running.request.number, encode_verdict(verdict), has_blocked])
+    def begin(self, request: Request) -> None:
+        self._secrets.update(secrets_of(request.run.options))
+        self.runs.begin(request)
+        if self._heartbeat is None:
+            self._stay_awake()
+
+    def _stay_awake(self) -> None:
+        """Give the loop a callback for `on_progress` while all runs wait for their servers."""
+        self._heartbeat = self._loop.call_later(HEARTBEAT, self._stay_awake) if self.runs.is_busy else None
+
+    def _on_progress(self) -> None:
+        self.runs.check_resources()
+        self._channel.send(["alive"])
 
     def _on_stray_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Report an exception of a task that no function awaits."""
@@ -133,17 +127,17 @@ class Worker:
             self._channel.send(["warning", f"in the background: {describe(error, self._secrets)}"])
 
 
-def _is_excused(stalled: float, seconds: float) -> bool:
-    return stalled >= max(MIN_STALL, MIN_STALLED_PART * seconds)
-
-
 def _prepare_process(setup: Setup) -> None:
     """Give the functions what a script has: the environment, signals that work in children, no output."""
     os.environ.pop("LC_ALL", None)
     os.environ.pop("PYTHONPATH", None)
     os.environ.update(setup.environment)
+    if any(function and function.is_ours for function in setup.functions):
+        for name in [name for name in os.environ if name.startswith("PG")]:  # asyncpg follows libpq's
+            del os.environ[name]
     sys.path += setup.search_path
     sys.dont_write_bytecode = True  # it would hide a change of equal size within one second
+    codecs.lookup("idna")  # sockets import it late, when the user may be unable to read our Python
     structlog.reset_defaults()
     for number in IGNORED_SIGNALS:
         signal.signal(number, lambda *_: None)
@@ -180,6 +174,7 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
             worker.start()
             while (request := await messages.get()) is not None:
                 worker.begin(request)
+            await worker.runs.close()
     except Exception as error:
         channel.send(["warning", f"internal error: {describe(error, ())}"])
     os._exit(0)  # an orderly end would wait for the tasks and threads that functions have left

@@ -3,6 +3,7 @@
 import os
 import pwd
 import signal
+import socket
 import sys
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from keepalive_py.system import upgrade
 
 NOBODY = pwd.getpwnam("nobody")
 FUNCTIONS = """
-import asyncio, ctypes, os, re, sys, time
+import asyncio, ctypes, os, re, socket, subprocess, sys, time
 from keepalive_py.python_checks import Result
 
 kept = []
@@ -36,6 +37,24 @@ async def raises(target):
 
 async def weighs(target):
     return Result(True, weight=int(target.options["weight"]))
+
+def source(target):
+    with socket.create_connection((target.address, target.port)) as server:
+        return Result(False, server.getsockname()[0])
+
+seen = set()
+
+def writes(target):
+    seen.add(target.address)
+    return True
+
+async def reads(target):
+    return Result(False, f"seen {seen}")
+
+async def starts_a_program(target):
+    with open(target.options["pids"], "a") as pids:
+        print(subprocess.Popen(["sleep", "100"]).pid, file=pids)
+    time.sleep(1000)
 
 def when_told(misbehave):
     async def function(target):
@@ -94,6 +113,17 @@ def file(site):
     return site.write("checks.py", FUNCTIONS)
 
 
+def problems(node):
+    return {problem["kind"]: problem for problem in node.status()["problems"]}
+
+
+def is_running(pid):
+    try:
+        return bool(Path(f"/proc/{pid}/cmdline").read_text())
+    except OSError:
+        return False
+
+
 def refused_reload(node, text=None):
     if text is not None:
         node.config.write_text(text)
@@ -103,52 +133,107 @@ def refused_reload(node, text=None):
 
 
 @pytest.mark.parametrize(
-    ("function", "reason"),
+    ("function", "cause", "reason"),
     [
-        ("sleeps", "blocked its worker"),
-        ("holds_the_lock", "blocked its worker"),
-        ("segfaults", "crashed its worker"),
-        ("exits_in_a_thread", "crashed its worker"),
-        ("leaks_memory", "leaked 512 MB of memory"),
-        ("leaks_descriptors", "descriptors"),
-        ("ignores_its_end", "no result within"),
+        ("sleeps", "blocks the event loop", "no result within"),
+        ("holds_the_lock", "blocks the event loop", "no result within"),
+        ("segfaults", "crashes", "crashed its worker (Segmentation fault)"),
+        ("exits_in_a_thread", "crashes", "crashed its worker (exit status 3)"),
+        ("leaks_memory", "leaks 512 MB of memory", ""),
+        ("leaks_descriptors", "descriptors", ""),
+        ("ignores_its_end", "", "no result within"),
     ],
 )
-def test_a_function_that_misbehaves_fails_alone(site, node, file, function, reason):
+def test_a_function_that_misbehaves_fails_alone(site, node, file, function, cause, reason):
     flag = site.directory / function
     timeout = 10 if function.startswith(("leaks", "exits", "seg")) else 0.5
     culprit = call(f"{file}:{function}", f"option flag {flag}", f"connect_timeout {timeout}")
     node.run(pool(culprit, call(f"{file}:patient", "delay_loop 0.02")))
     node.wait_for("127.0.0.1", "passed")
+    workers = set(node.workers())
 
     flag.touch()
-    failed = "PYTHON_CHECK on service [127.0.0.1]:tcp:80 failed"
-    eventually(lambda: failed in node.log.read_text(), within=LIMIT, what=node.tail)
-    assert reason in next(line for line in node.lines() if failed in line)
-
-    def has_recovered():
-        return all(run["passed"] for run in node.checks()["127.0.0.2"]["history"][-8:])
-
-    eventually(has_recovered, within=LIMIT, what=node.tail)
-    is_isolated = "check_isolated" in [problem["kind"] for problem in node.status()["problems"]]
-    assert is_isolated == (function != "ignores_its_end")
+    if cause:
+        eventually(lambda: "check_isolated" in problems(node), within=LIMIT, what=node.tail)
+        problem = problems(node)["check_isolated"]
+        assert problem["where"] == f"{file}:{function}"
+        # To fill its memory, a function also blocks.
+        assert cause in problem["what"] or (function == "leaks_memory" and "blocks" in problem["what"])
+    node.wait_for("127.0.0.1", "failed" if reason else "passed", reason)
+    assert ("check_isolated" in problems(node)) == bool(cause)
+    assert workers & set(node.workers())
     assert "[127.0.0.2]:tcp:80 failed" not in node.log.read_text()
 
     if function == "segfaults":
         flag.unlink()
         node.wait_for("127.0.0.1", "passed")
-        eventually(lambda: len(node.workers()) == 1, within=LIMIT, what="the end of the isolation")
-        assert node.status()["problems"] == []
+        node.reload_and_wait()
+        eventually(lambda: not problems(node), within=LIMIT, what="the end of the isolation")
 
 
-def test_a_short_block_makes_no_other_check_fail(site, node):
-    code = "import asyncio, time\nasync def blocks(target):\n    time.sleep(0.45)\n    return True\n"
-    code += "async def waits(target):\n    await asyncio.wait_for(steps(), 0.3)\n    return True\n"
-    code += "async def steps():\n    for _ in range(3):\n        await asyncio.sleep(0.02)\n"
-    file = site.write("short.py", code)
-    node.run(pool(call(f"{file}:blocks"), call(f"{file}:waits", "delay_loop 0.001")))
-    eventually(lambda: "the worker was blocked" in node.log.read_text(), within=LIMIT, what=node.tail)
-    assert "tcp:80 failed" not in node.log.read_text()
+def test_the_programs_of_a_function_end_with_its_worker_and_with_its_run(site, node, file):
+    pids = site.write("pids", "", user="nobody")
+    node.run(pool(call(f"{file}:starts_a_program", f"option pids {pids}", "connect_timeout 0.5")))
+    eventually(lambda: len(pids.read_text().split()) > 2, within=LIMIT, what=node.tail)
+    assert node.stop() == 0
+    eventually(lambda: not any(map(is_running, pids.read_text().split())), within=10, what="their end")
+
+
+def test_functions_share_their_globals_and_files_do_not_share_their_modules(site, node, file):
+    checks = [call(f"{file}:{name}") for name in ("writes", "reads", "patient")]
+    for team in ("shop", "mail"):
+        site.create_directory(team)
+        site.write(f"{team}/helper.py", f"def f(target):\n    raise OSError('{team}')\n")
+        checks.append(call(f"{site.write(f'{team}/c.py', 'from helper import f')}:f"))
+    node.run(pool(*checks))
+    for number, text in ((2, "seen {'127.0.0.1'}"), (4, "shop"), (5, "mail")):
+        node.wait_for(f"127.0.0.{number}", "failed", text)
+    assert len(node.workers()) == 4
+
+
+def test_a_process_for_each_run_has_the_threads_of_the_import(site):
+    code = "import concurrent.futures, time\npool = concurrent.futures.ThreadPoolExecutor(1)\n"
+    code += "pool.submit(int).result()\n"
+    code += "async def f(target):\n    return not pool.submit(time.sleep, 0.6).result()\n"
+    site.expect(80, [(call(f"{site.write('pooled.py', code)}:f"), "passed")])
+
+
+def test_a_result_that_cannot_be_read_ends_the_run(site):
+    code = "class Odd(Exception):\n    __str__ = None\ndef f(target):\n    raise Odd\n"
+    site.expect(80, [(call(f"{site.write('odd.py', code)}:f"), "unknown local-error: the run could not")])
+
+
+def test_a_plain_function_connects_from_the_source_of_its_check(site, file):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        site.expect(server.getsockname()[1], [
+            (call(f"{file}:source", "bindto 127.0.0.7"), "failed bad-answer: 127.0.0.7"),
+            (call(f"{file}:source"), "failed bad-answer: 127.0.0.1"),
+            (call(f"{file}:source", "bindto 192.0.2.7"), "unknown local-address"),
+        ])  # fmt: skip
+
+
+def test_each_client_has_a_worker_that_is_not_root_and_waits_for_its_files(site, node):
+    servers = {"127.0.0.1 80": check("LDAP_CHECK"), "127.0.0.2 80": check("GRPC_CHECK", site.tls)}
+    node.run("global_defs {\nscript_user root\n}\n" + service(1, servers))
+    node.wait_for("127.0.0.1", "failed")
+    node.wait_for("127.0.0.2", "unknown")
+    assert str(site.ca) in problems(node)["check_cannot_run"]["evidence"]
+    site.create_certificate()
+    node.wait_for("127.0.0.2", "failed")
+    eventually(lambda: len(node.workers()) == 2, within=LIMIT, what=node.tail)
+    assert "check_cannot_run" not in problems(node)
+    for pid in node.workers():
+        assert "Uid:" + f"\t{NOBODY.pw_uid}" * 4 in Path(f"/proc/{pid}/status").read_text()
+
+
+def test_a_check_that_gives_no_verdict_is_a_problem(site, node):
+    code = f"import os, time\nwhile not os.path.exists('{site.directory}/go'):\n    time.sleep(0.05)\n"
+    file = site.write("slow.py", code + "def f(target):\n    return True\n")
+    node.run(pool(call(f"{file}:f", "connect_timeout 0.5")))
+    eventually(lambda: "check_overdue" in problems(node), within=15, what=node.tail)
+    site.write("go", "")
+    node.wait_for("127.0.0.1", "passed")
+    assert not problems(node)
 
 
 def test_a_reload_loads_changed_code_and_keeps_the_old_one_if_that_does_not_import(site, node):
@@ -222,13 +307,7 @@ def test_a_worker_that_blocks_ends_with_a_killed_daemon(site, file):
     eventually(lambda: "nanosleep" in waits_in.read_text(), within=LIMIT, what=waits_in.read_text)
     node.kill()
 
-    def is_running():
-        try:
-            return bool(Path(f"/proc/{worker}/cmdline").read_text())
-        except OSError:
-            return False
-
-    eventually(lambda: not is_running(), within=LIMIT, what="the end of the worker")
+    eventually(lambda: not is_running(worker), within=LIMIT, what="the end of the worker")
 
 
 def test_no_output_shows_a_secret_option(site, node, file):

@@ -29,8 +29,9 @@ def assert_shows(output, example):
 
 def test_the_guide(site, node):
     text = PAGE.replace("/etc/keepalived", str(site.directory)).replace("10.0.0.11", "127.0.0.11")
-    if subprocess.run(["test", "-x", f"{sys.prefix}/lib"], user="nobody", group="nogroup").returncode:
-        text = text.replace("user nobody", "user root")  # aiohttp is in a private home
+    can_enter = ["test", "-x", f"{sys.prefix}/lib", "-a", "-x", f"{sys.base_prefix}/lib"]
+    if subprocess.run(can_enter, user="nobody", group="nogroup").returncode:
+        text = text.replace("user nobody", "user root")  # aiohttp or Python is in a private home
     page, function, config, tried, why, test, *_ = re.findall(r"(?ms)^```\w*\n(.*?)^```", text)
     status = site.write("status", page)
     site.start(8080, sys.executable, "-c", SERVER, status)

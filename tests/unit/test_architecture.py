@@ -135,6 +135,7 @@ MAY_START = {
     "system/subprocesses.py": "starts every child of the daemon",
     "system/background.py": "forks into the background",
     "system/forked.py": "forks a worker",
+    "python_checks/forked_runs.py": "forks within a worker, which has nothing of the daemon",
     "system/upgrade.py": "replaces the program of its own process",
 }
 MAY_START_IN = {"cli", "lab", "testing", "pytest_plugin"}  # no part of the daemon's process

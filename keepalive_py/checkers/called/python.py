@@ -1,4 +1,4 @@
-"""PYTHON_CHECK: a coroutine function of the user decides."""
+"""PYTHON_CHECK: a function of the user decides."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class PythonCheck(CalledCheck):
 
     call: str = keyword(
         "call", Text(), default="", check=_function_name, on_missing=OnMissingValue.ERROR,
-        doc="The coroutine function: `/path/file.py:function` or `package.module:function`.",
+        doc="The function: `/path/file.py:function` or `package.module:function`.",
     )  # fmt: skip
     options: tuple[Option, ...] = _options_keyword("option", OptionLine(), "An option for the function.")
     secret_options: tuple[Option, ...] = _options_keyword(

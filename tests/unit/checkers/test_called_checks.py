@@ -129,12 +129,16 @@ def wrapped(cause):
     ids=repr,
 )  # fmt: skip
 async def test_the_verdict_of_a_function(outcome, verdict, scripted_server):
-    async def function(target):
+    def plain(target):
         if isinstance(outcome, BaseException):
             raise outcome
         return outcome
 
-    assert await run_function(function, await scripted_server()) == verdict
+    async def function(target):
+        return plain(target)
+
+    for each in (function, plain, lambda target: function(target)):
+        assert await run_function(each, await scripted_server()) == verdict
 
 
 def test_the_endpoint_fits_into_a_url():

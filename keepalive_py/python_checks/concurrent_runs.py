@@ -1,0 +1,128 @@
+"""The usual way of a worker: all runs share its event loop. It tells the daemon when that does not work."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from keepalive_py.checkers.called.common import Function
+from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
+from keepalive_py.python_checks.calling import end_calls
+from keepalive_py.python_checks.importing import CheckFunction, is_async
+from keepalive_py.python_checks.loop import MIN_STALL, Running, WorkerLoop, perform
+from keepalive_py.python_checks.messages import MAX_RUNNING, Request, encode_verdict
+
+__all__ = ["MAX_THREADS", "ConcurrentRuns"]
+
+MAX_MEMORY: Final = 512  # MB more than after the imports
+MAX_DESCRIPTORS: Final = 4 * MAX_RUNNING
+MAX_THREADS: Final = MAX_RUNNING + 100
+MAX_BLOCKED: Final = 0.5  # s beyond the tolerated part of the time
+TOLERATED_PART: Final = 0.1
+MIN_LOST_PART: Final = 0.25  # of a run, from which its failure may be due to the worker
+MIN_BLOCKED: Final = 0.1  # s, likewise
+THREAD_TIME: Final = 0.005  # s of a processor that an ordinary run takes in a thread
+CERTAIN: Final = (Reason.REFUSED, Reason.UNREACHABLE)  # no delay causes them
+HELD_UP: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check")
+BLOCKS: Final = "blocks the event loop"
+
+
+class Totals(NamedTuple):
+    """The worker's counters at one moment, or their growth during a run."""
+
+    seconds: float
+    stalled: float
+    blocked: float
+    thread_time: float
+    runs: float
+    modules: float
+
+
+class ConcurrentRuns:
+    def __init__(
+        self, loop: WorkerLoop, functions: Mapping[Function, CheckFunction], send: Callable[[object], None]
+    ) -> None:
+        self._loop = loop
+        self._functions = functions
+        self._send = send
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._runs = 0
+        self._blocked = self._excess = self._blocked_at = 0.0
+        self._first_kilobytes = _peak_kilobytes()
+        self._max_descriptors = min(MAX_DESCRIPTORS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4)
+        if any(map(is_async, functions.values())):
+            loop.on_blocked = self._on_blocked
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._tasks)
+
+    def begin(self, request: Request) -> None:
+        task = self._loop.create_task(self._run(request))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await end_calls()
+
+    async def _run(self, request: Request) -> None:
+        running, before = Running(request.run), self._read_totals()
+        verdict = await perform(self._functions[request.run.function], running)
+        self._runs += 1
+        self.check_resources()
+        if isinstance(verdict, Failed) and verdict.reason not in CERTAIN:
+            growth = Totals(*(now - then for now, then in zip(self._read_totals(), before, strict=True)))
+            verdict = self._confirm(verdict, running, growth)
+        self._send(["verdict", request.number, encode_verdict(verdict)])
+
+    def _read_totals(self) -> Totals:
+        stalled, thread_time = self._loop.clock.stalled(), time.process_time() - time.thread_time()
+        return Totals(time.monotonic(), stalled, self._blocked, thread_time, self._runs, len(sys.modules))
+
+    def _confirm(self, failure: Failed, running: Running, growth: Totals) -> Verdict:
+        """Return the failure only if the worker has let the run have its time."""
+        limit = max(MIN_BLOCKED, MIN_LOST_PART * growth.seconds)
+        is_spinning = growth.thread_time - THREAD_TIME * growth.runs >= limit
+        if growth.blocked - running.blocked >= limit:
+            self._send(["stalled", BLOCKS])
+        elif is_spinning and failure.reason is Reason.TIMEOUT and not running.run.function.is_ours:
+            if not growth.modules:  # an import does not recur
+                self._send(["stalled", "keeps a processor busy in threads"])
+        elif growth.stalled - running.blocked < max(limit, MIN_STALL):
+            return failure
+        return HELD_UP
+
+    def _on_blocked(self, seconds: float) -> None:
+        now = time.monotonic()
+        self._excess = max(0.0, self._excess - TOLERATED_PART * (now - self._blocked_at)) + seconds
+        self._blocked, self._blocked_at = self._blocked + seconds, now
+        if self._excess > MAX_BLOCKED:
+            self._send(["stalled", BLOCKS])
+
+    def check_resources(self) -> None:
+        if _peak_kilobytes() - self._first_kilobytes > MAX_MEMORY << 10:
+            self._send(["exhausted", f"leaks {MAX_MEMORY} MB of memory"])
+        elif _first_free_descriptor() > self._max_descriptors:
+            self._send(["exhausted", f"leaks {self._max_descriptors} descriptors"])
+        elif threading.active_count() > MAX_THREADS:
+            self._send(["exhausted", f"leaks {MAX_THREADS} threads"])
+
+
+def _peak_kilobytes() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+def _first_free_descriptor() -> int:
+    try:
+        os.close(descriptor := os.dup(0))
+    except OSError:
+        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return descriptor

@@ -1,0 +1,211 @@
+"""The way of a worker whose function has stalled or killed it: a forked process for each run.
+
+The child finds the libraries imported, but executes the user's file anew: the connections, threads and tasks
+of an import do not survive a fork. It writes an empty line when the run begins, and then the verdict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import gc
+import json
+import os
+import signal
+from collections import Counter, deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NoReturn
+
+from keepalive_py.checkers.called.common import Function
+from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
+from keepalive_py.probing.child_end import open_end
+from keepalive_py.python_checks.calling import CLEAN_UP_TIME, end_calls, timed_out
+from keepalive_py.python_checks.importing import CheckFunction, describe_import_error
+from keepalive_py.python_checks.loop import MIN_STALL, Running, WorkerLoop, perform
+from keepalive_py.python_checks.messages import (
+    IMPORT_TIMEOUT,
+    Request,
+    Run,
+    decode_verdict,
+    dumps,
+    encode_verdict,
+)
+
+__all__ = ["ForkedRuns", "end_with_parent"]
+
+PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
+MAX_PROCESSES: Final = 128  # for each function
+# Runs that compete for the processors would time out together. So only a few may compute at a time; one that
+# has done so for a part of its timeout probably never ends, and makes way.
+MAX_COMPUTING: Final = 2
+COMPUTING_PART: Final = 0.25
+POLL_INTERVAL: Final = 0.01  # s
+NICENESS: Final = 5
+
+Load = Callable[[Function], CheckFunction]
+
+
+def end_with_parent() -> None:
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+class ForkedRuns:
+    """`load` is called in each child."""
+
+    def __init__(self, load: Load, send: Callable[[object], None]) -> None:
+        self._load = load
+        self._send = send
+        self._waiting: dict[str, deque[Request]] = {}
+        self._children: set[Child] = set()
+        self._poll: asyncio.TimerHandle | None = None
+        gc.freeze()  # a collection in a child would copy all pages
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._children or self._poll)
+
+    def begin(self, request: Request) -> None:
+        self._waiting.setdefault(request.run.function.name, deque()).append(request)
+        self._start_in(0.0)
+
+    async def close(self) -> None:
+        for child in self._children:
+            child.kill()
+
+    def check_resources(self) -> None:
+        """Do nothing: a leak ends with its process."""
+
+    def _start_in(self, seconds: float) -> None:
+        if self._poll is None and any(self._waiting.values()):
+            self._poll = asyncio.get_running_loop().call_later(seconds, self._start_waiting)
+
+    def _start_waiting(self) -> None:
+        self._poll = None
+        processes = Counter(child.run.function.name for child in self._children)
+        for name, requests in self._waiting.items():
+            if room := min(len(requests), MAX_PROCESSES - processes[name]):
+                computing = sum(
+                    each.is_computing() for each in self._children if each.run.function.name == name
+                )
+                for _ in range(min(room, MAX_COMPUTING - computing)):
+                    self._start(requests.popleft())
+        self._start_in(POLL_INTERVAL)
+
+    def _start(self, request: Request) -> None:
+        def on_verdict(verdict: Verdict) -> None:
+            self._send(["verdict", request.number, encode_verdict(verdict)])
+
+        try:
+            self._children.add(Child(request.run, self._load, on_verdict, self._children.discard))
+        except OSError as error:
+            on_verdict(Unknown(Reason.LOCAL_ERROR, f"no process for the run: {error.strerror}"))
+
+
+class Child:
+    """The process of one run, with a group of its own. Raises OSError."""
+
+    def __init__(
+        self, run: Run, load: Load, on_verdict: Callable[[Verdict], None], on_end: Callable[[Child], None]
+    ) -> None:
+        self.run = run
+        self._on_verdict: Callable[[Verdict], None] | None = on_verdict
+        self._on_end = on_end
+        self._loop = asyncio.get_running_loop()
+        self._began_at: float | None = None
+        self._received = b""
+        self._reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        with contextlib.ExitStack() as always, contextlib.ExitStack() as undo:
+            always.callback(os.close, writer)
+            undo.callback(os.close, self._reader)
+            self._pid = os.fork()
+            if not self._pid:
+                _run_child(run, load, writer)
+            undo.callback(self._reap)
+            self._end = open_end(self._pid)
+            undo.pop_all()
+        self._loop.add_reader(self._reader, self._read)
+        self._loop.add_reader(self._end, self._on_exit)
+        self._timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_timeout)
+
+    def is_computing(self) -> bool:
+        if self._began_at and self._loop.time() - self._began_at > COMPUTING_PART * self.run.timeout:
+            return False
+        threads = Path(f"/proc/{self._pid}/task").glob("*/stat")
+        try:
+            return any(each.read_bytes().rpartition(b") ")[2].startswith(b"R") for each in threads)
+        except OSError:
+            return False
+
+    def kill(self) -> None:
+        for send in (os.kill, os.killpg):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                send(self._pid, signal.SIGKILL)
+
+    def _read(self) -> None:
+        try:
+            data = os.read(self._reader, 1 << 16)
+        except BlockingIOError:
+            return
+        if not data:
+            self._loop.remove_reader(self._reader)
+        *lines, self._received = (self._received + data).split(b"\n")
+        for line in lines:
+            if line:
+                self._report(decode_verdict(json.loads(line)))
+            else:
+                self._began_at = self._loop.time()
+            self._timer.cancel()
+            seconds = CLEAN_UP_TIME if line else self.run.timeout + MIN_STALL
+            self._timer = self._loop.call_later(seconds, self._on_timeout)
+
+    def _report(self, verdict: Verdict) -> None:
+        on_verdict, self._on_verdict = self._on_verdict, None
+        if on_verdict is not None:
+            on_verdict(verdict)
+
+    def _fail(self, failure: Failed) -> None:
+        self._report(failure if self._began_at else Unknown(Reason.LOCAL_ERROR, "the import did not finish"))
+
+    def _on_timeout(self) -> None:
+        self._fail(timed_out(self.run))
+        self.kill()
+
+    def _reap(self) -> int:
+        self.kill()
+        return os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
+
+    def _on_exit(self) -> None:
+        self._read()
+        self._timer.cancel()
+        for descriptor in (self._reader, self._end):
+            self._loop.remove_reader(descriptor)
+            os.close(descriptor)
+        self._on_end(self)
+        status = self._reap()
+        cause = signal.strsignal(-status) if status < 0 else f"exit status {status}"
+        self._fail(Failed(Reason.KILLED, f"the function crashed its worker ({cause})"))
+
+
+def _run_child(run: Run, load: Load, writer: int) -> NoReturn:
+    async def main() -> None:
+        verdict: Verdict
+        try:
+            function = load(run.function)
+        except BaseException as error:
+            verdict = Unknown(Reason.LOCAL_ERROR, describe_import_error(error))
+        else:
+            os.write(writer, b"\n")
+            verdict = await perform(function, Running(run))
+        os.write(writer, dumps(encode_verdict(verdict)) + b"\n")
+        await end_calls()
+
+    try:
+        os.setpgid(0, 0)
+        end_with_parent()
+        os.nice(NICENESS)
+        asyncio.set_event_loop(loop := WorkerLoop())
+        loop.run_until_complete(main())
+    finally:
+        os._exit(0)

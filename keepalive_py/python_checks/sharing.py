@@ -1,0 +1,121 @@
+"""Which functions of a file have to be in one process, because they can reach the same state.
+
+The source is parsed, never executed. Each global name counts as state, except plain functions, literal
+constants and libraries. So a doubt keeps functions together, which costs isolation but not correctness.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.python_checks.libraries import find_module, named_directories, search_path
+
+__all__ = ["find_groups", "group_names"]
+
+OWN_MODULES: Final = "<modules>"  # stands for the state in the user's other modules
+INDIRECT_ACCESS: Final = frozenset(
+    {"*", "globals", "vars", "eval", "exec", "setattr", "__import__", "importlib"}
+)
+DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
+CONSTANT_PARTS: Final = (ast.Constant, ast.Tuple, ast.BinOp, ast.UnaryOp, ast.operator, ast.unaryop, ast.Load)
+
+
+def find_groups(place: str, names: set[str]) -> list[set[str]]:
+    """Group functions of the file or module `place`. If it cannot be read, its import will tell why."""
+    file = place if place.startswith("/") else find_module(place, [*sys.path, *search_path()])
+    if len(names) == 1 or not file or not os.path.isfile(file):
+        return [names]
+    directories = [os.path.dirname(file), *named_directories()]
+
+    def is_own(package: str) -> bool:
+        is_beside = package != "keepalive_py" and find_module(package, directories) is not None
+        return is_beside or package == place.partition(".")[0]
+
+    try:
+        with open(file, "rb") as stream:
+            return group_names(ast.parse(stream.read()), names, is_own)
+    except (OSError, SyntaxError, ValueError, RecursionError):
+        return [names]
+
+
+def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]) -> list[set[str]]:
+    """`is_own` tells the user's packages from libraries."""
+    if INDIRECT_ACCESS & _used(tree, is_own):
+        return [names]
+    state = {OWN_MODULES, *_assigned_later(tree)}
+    uses: defaultdict[str, set[str]] = defaultdict(set)
+    for statement in tree.body:
+        bound, used = set(_bound(statement)), _used(statement, is_own)
+        if isinstance(statement, ast.Import | ast.ImportFrom):
+            used = {OWN_MODULES} if bound & names else used & {OWN_MODULES}
+        elif not _is_stateless(statement):
+            state |= bound
+            bound |= _reach(used, uses) & state  # a call or a decorator can link any of them
+        for name in bound:
+            uses[name] |= used
+    groups: list[set[str]] = []
+    for name in sorted(names):
+        reached = {name} | _reach([name], uses) & state
+        joined = reached.union(*(group for group in groups if group & reached))
+        groups = [*(group for group in groups if not group & reached), joined]
+    return [group & names for group in groups]
+
+
+def _reach(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
+    reached = set(names)
+    while further := {each for name in reached for each in uses[name]} - reached:
+        reached |= further
+    return reached
+
+
+def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
+    names = set()
+    for node in ast.walk(tree):
+        match node:
+            case ast.Name(id=name) | ast.alias(name="*" as name):
+                names.add(name)
+            case ast.Attribute(attr="modules" | "__globals__" | "__dict__"):
+                names.add("globals")
+            case ast.Import() if any(is_own(each.name.partition(".")[0]) for each in node.names):
+                names.add(OWN_MODULES)
+            case ast.ImportFrom() if node.level or is_own((node.module or "").partition(".")[0]):
+                names.add(OWN_MODULES)
+    return names
+
+
+def _bound(node: ast.AST) -> Iterator[str]:
+    """Yield the global names that a statement of the module binds."""
+    if isinstance(node, (*DEFINITIONS, ast.ClassDef)):
+        yield node.name
+    elif isinstance(node, ast.alias):
+        yield node.asname or node.name.partition(".")[0]
+    elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+        yield node.id
+    else:
+        for child in ast.iter_child_nodes(node):
+            yield from _bound(child)
+
+
+def _assigned_later(tree: ast.Module) -> Iterator[str]:
+    """Yield the global names in `global NAME`, `NAME.attribute = ...` and `NAME[key] = ...`."""
+    known = set(_bound(tree))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Global):
+            yield from node.names
+        elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            yield from known & {each.id for each in ast.walk(node.value) if isinstance(each, ast.Name)}
+
+
+def _is_stateless(statement: ast.stmt) -> bool:
+    if isinstance(statement, DEFINITIONS):
+        values = [*statement.decorator_list, *statement.args.defaults, *statement.args.kw_defaults]
+    elif isinstance(statement, ast.Assign | ast.AnnAssign):
+        values = [statement.value]
+    else:
+        return False
+    return all(isinstance(node, CONSTANT_PARTS) for value in values if value for node in ast.walk(value))
