@@ -99,6 +99,12 @@ def test_login_query_and_tls(site, servers):
         (mysql("query \"SELECT '5%'\"", "expect 42"), "failed bad-answer: the query returned 5%,"),
         (mysql('query "SELECT 1 LIMIT 0"', "expect 1"), "failed bad-answer: the query returned no row"),
         (mysql('query "SELECT SLEEP(2)"', "connect_timeout 0.3"), "failed timeout"),
+        (mysql('query "SELECT 1e0"', "expect 1"), "passed"),
+        (mysql('query "SELECT 1e0"', "expect 1.0"), "passed"),
+        (mysql('query "SELECT 0.00000001"', "expect 0.00000001"), "passed"),
+        (mysql('query "SELECT SEC_TO_TIME(90000)"', "expect 25:00:00"), "passed"),
+        (mysql("tls", "sni_name 127.0.0.9"), "passed"),
+        (mysql(site.tls, "sni_name 127.0.0.9"), "failed tls"),
         (mysql(cipher, "expect 0"), "passed"),
         (mysql(cipher, "expect 1", "tls"), "passed"),
         (mysql(cipher, "expect 1", site.tls), "passed"),
@@ -108,6 +114,12 @@ def test_login_query_and_tls(site, servers):
         (mysql("bindto 192.0.2.7"), "unknown local-address"),
         (mysql("role galera"), "failed bad-answer: wsrep_ready is OFF"),
     ])  # fmt: skip
+
+
+def test_a_run_that_times_out_kills_its_session(site, servers):
+    before = int(servers.counters("Com_kill")["Com_kill"])
+    site.expect(PRIMARY, [(mysql('query "SELECT SLEEP(600)"'), "failed timeout")], timeout=1)
+    assert int(servers.counters("Com_kill")["Com_kill"]) == before + 1
 
 
 def test_the_lag_of_a_replica(site, servers):

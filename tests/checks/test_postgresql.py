@@ -1,5 +1,6 @@
 """PGSQL_CHECK against a primary and a replica of PostgreSQL."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -78,6 +79,28 @@ def test_login_query_and_tls(site, servers):
     assert servers.sql(PRIMARY, "SELECT sum(sessions_abandoned) FROM pg_stat_database") == "0"
 
 
+def test_values_compare_as_psql_prints_them_whatever_the_environment(site, servers, monkeypatch):
+    values = [
+        "1::float8", "0.1::float4", "sum(10000::bigint)", "ARRAY[1,2]", "interval '1 month 2 s'", "(1, 2)",
+        "to_timestamp(0)", "'10.0.0.1'::inet", "'pg_class'::regclass", "'1/A'::pg_lsn", "B'101'", "1.50, 2",
+        "int4range(1, 3)", "'[1,  2]'::jsonb", "2.5; -- why", "generate_series(1.0, 3)", "'infinity'::date",
+    ]  # fmt: skip
+    queries = ["SHOW port", *(f"SELECT {each}" for each in values)]
+    printed = {each: servers.sql(PRIMARY, each).splitlines()[0].partition("|")[0] for each in queries}
+    monkeypatch.setenv("PGTARGETSESSIONATTRS", "standby")
+    monkeypatch.setenv("PGSSLNEGOTIATION", "direct")
+    site.expect(PRIMARY, [
+        *((pgsql(f'query "{query}"', f'expect "{text}"'), "passed") for query, text in printed.items()),
+        *((pgsql(f'query "{query}"', "expect no"), f"failed bad-answer: the query returned {text},")
+          for query, text in printed.items()),
+        (pgsql('query "SELECT 1::float8"', "expect 1.0"), "passed"),
+        (pgsql('query "SELECT NULL::float8"', "expect NULL"), "passed"),
+        (pgsql('query "SELECT 1.0 LIMIT 0"', "expect 1.0"), "failed bad-answer: the query returned no row"),
+        (pgsql("tls", "sni_name 127.0.0.9"), "passed"),
+        (pgsql(site.tls, "sni_name 127.0.0.9"), "failed tls"),
+    ])  # fmt: skip
+
+
 def test_a_slow_query_is_cancelled(site, servers):
     slow, meanwhile = (pgsql(f'query "SELECT pg_sleep({seconds})"') for seconds in (600, 0.8))
     site.expect(PRIMARY, [(slow, "failed timeout"), (meanwhile, "passed")], timeout=3)
@@ -104,6 +127,20 @@ def test_a_replica_has_a_lag_only_while_it_is_behind(site, servers):
     wait_until("SELECT pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()")
     site.expect(REPLICA, [(strict, "failed bad-answer: the lag is"), (lenient, "passed")])
     servers.sql(REPLICA, "SELECT pg_wal_replay_resume()")
+
+
+def test_an_open_transaction_is_no_lag(site, servers):
+    command = [servers.programs / "psql", "-q", "-h", servers.home]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0, user=OWNER, cwd="/") as session:
+        session.stdin.write(b"BEGIN; CREATE TABLE import (a text);\n")
+
+        def has_part_of_a_record():
+            session.stdin.write(b"INSERT INTO import SELECT repeat('x', 999) FROM generate_series(1, 9);\n")
+            is_behind = "pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() BETWEEN 1 AND 1100"
+            return servers.sql(REPLICA, f"SELECT {is_behind}") == "t"
+
+        eventually(has_part_of_a_record, within=LIMIT, what="the import")
+        site.expect(REPLICA, [(pgsql("role replica", "max_lag 0.01"), "passed")])
 
 
 def test_the_pools_follow_a_promotion_and_show_no_password(site, servers, node):

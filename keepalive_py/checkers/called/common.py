@@ -145,6 +145,9 @@ class DatabaseCheck(LoginCheck):
         if values["expect"] is not None and not values["query"]:
             draft.report("conflict", "expect needs a query", "it is compared with 1", field="expect")
 
+    def all_options(self) -> tuple[Option, ...]:
+        return (*LoginCheck.all_options(self), Option("connect_timeout", str(self.connect_timeout)))
+
 
 def called_check(config: CalledCheck) -> Probe:
     if config.obstacle:

@@ -1,28 +1,28 @@
 """MYSQL_CHECK, with aiomysql.
 
 Each session ends with COM_QUIT. The server counts other ends as aborted, and blocks a host after
-`max_connect_errors` interrupted handshakes.
+`max_connect_errors` interrupted handshakes. MySQL does not notice a closed connection while its query waits,
+so a run that times out kills its session; limits in the session end it if this node cannot.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import math
 import ssl
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import aiomysql
-from pymysql.constants import CLIENT, CR, ER
+from pymysql.constants import CLIENT, CR
+from pymysql.converters import decoders
 
 from keepalive_py.python_checks import Result, Target
-from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_lag, judge_row
+from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_value
+from keepalive_py.python_checks.clients.mysql_roles import judge_role
 
-GALERA_IN_SYNC: Final = {
-    "wsrep_ready": "ON",
-    "wsrep_cluster_status": "Primary",
-    "wsrep_local_state_comment": "Synced",
-    "wsrep_reject_queries": "NONE",
-}
+KILL_TIMEOUT: Final = 5.0  # s
 
 
 class Connection(aiomysql.Connection):  # type: ignore[misc]
@@ -35,12 +35,10 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]
         await super()._request_authentication()
 
 
-async def check(
-    target: Target, context: ssl.SSLContext | None = None, server_name: str | None = None
-) -> Result:
+def _create_connection(target: Target, context: ssl.SSLContext | None) -> Connection:
     options = target.options
     connection = Connection(
-        host=server_name or target.address,
+        host=target.address,
         port=target.port,
         user=options["username"],
         password=options.get("password", "")
@@ -49,75 +47,68 @@ async def check(
         db=options.get("database"),
         ssl=context,
         autocommit=True,
+        conv={},  # values stay the texts that the server sends
         program_name="keepalive-py",
     )
     connection.requires_tls = context is not None
+    return connection
+
+
+async def check(
+    target: Target, context: ssl.SSLContext | None = None, server_name: str | None = None
+) -> Result:
+    connection, session = _create_connection(target, context), None
     try:
         await connection._connect()
-        result = await _judge(connection, options)
+        session = connection.thread_id()
+        result = await _judge(connection, target.options)
     except aiomysql.MySQLError as error:
         if len(error.args) != 2 or CR.CR_ERROR_FIRST <= error.args[0] < 3000:  # not from the server
             raise
         result = Result(False, f"error {error.args[0]}: {error.args[1]}")
-    except BaseException:
+    except BaseException as error:
         connection.close()
+        if session is not None and isinstance(error, asyncio.CancelledError):
+            await _kill(_create_connection(target, context), session)
         raise
     with contextlib.suppress(OSError):
         await connection.ensure_closed()
     return result
 
 
+async def _kill(connection: Connection, session: int) -> None:
+    """End a session of the same user, which needs no privilege."""
+    with contextlib.closing(connection), contextlib.suppress(aiomysql.MySQLError, OSError):
+        async with asyncio.timeout(KILL_TIMEOUT):
+            await connection._connect()
+            with contextlib.suppress(aiomysql.MySQLError):  # it has ended by itself
+                await connection.query(f"KILL {session:d}")
+            await connection.ensure_closed()
+
+
 async def _judge(connection: Connection, options: Mapping[str, str]) -> Result:
-    role = options.get("role")
-    result = Result(True)
-    if role == "galera":
-        result = await _judge_galera(connection)
-    elif role is not None:
-        result = await _judge_role(connection, role, options.get("max_lag"))
-    if not result.passed:
-        return result
+    if "role" in options:
+        result = await judge_role(connection, options["role"], options.get("max_lag"))
+        if not result.passed:
+            return result
+    if "query" in options:
+        await _limit_session(connection, math.ceil(float(options["connect_timeout"])) + 1)
     async with connection.cursor() as cursor:
         await cursor.execute(options.get("query", DEFAULT_QUERY))
-        return judge_row(await cursor.fetchone(), options)
+        row = await cursor.fetchone()
+        return judge_value(_texts(row[0], cursor.description[0][1]) if row else (), options.get("expect"))
 
 
-async def _fetch(connection: Connection, query: str) -> Any:
-    async with connection.cursor(aiomysql.DictCursor) as cursor:
-        await cursor.execute(query)
-        return list(await cursor.fetchall())
+async def _limit_session(connection: Connection, seconds: int) -> None:
+    is_mariadb = "MariaDB" in connection.server_version
+    statement = f"max_statement_time = {seconds}" if is_mariadb else f"max_execution_time = {seconds * 1000}"
+    with contextlib.suppress(aiomysql.MySQLError):  # an old server or a proxy may not know one of them
+        await connection.query(f"SET {statement}, lock_wait_timeout = {seconds}, wait_timeout = {seconds}")
 
 
-async def _judge_galera(connection: Connection) -> Result:
-    rows = await _fetch(connection, "SHOW GLOBAL STATUS LIKE 'wsrep%'")
-    rows += await _fetch(connection, "SHOW GLOBAL VARIABLES LIKE 'wsrep_reject_queries'")
-    status = {row["Variable_name"].lower(): row["Value"] for row in rows}
-    for name, expected in GALERA_IN_SYNC.items():
-        if status.get(name) != expected:
-            return Result(False, f"{name} is {status.get(name) or 'not set'}, expected {expected}")
-    return Result(True)
-
-
-async def _judge_role(connection: Connection, role: str, max_lag: str | None) -> Result:
-    [variables] = await _fetch(connection, "SELECT @@global.read_only, @@global.innodb_read_only")
-    is_read_only = any(value not in (0, "OFF") for value in variables.values())  # a word from MariaDB 12 on
-    if is_read_only != (role == "replica"):
-        return Result(
-            False, f"the server is {'read-only' if is_read_only else 'writable'}, expected a {role}"
-        )
-    if role == "primary" or max_lag is None:
-        return Result(True)
-    sources = await _fetch_sources(connection)
-    lags = [row.get("Seconds_Behind_Source", row.get("Seconds_Behind_Master")) for row in sources]
-    return judge_lag(max(lags) if lags and None not in lags else None, float(max_lag))
-
-
-async def _fetch_sources(connection: Connection) -> Any:
-    """Return a row for each server that this one replicates."""
-    if "MariaDB" in connection.server_version:
-        return await _fetch(connection, "SHOW ALL SLAVES STATUS")
-    try:
-        return await _fetch(connection, "SHOW REPLICA STATUS")
-    except aiomysql.ProgrammingError as error:
-        if error.args[0] != ER.PARSE_ERROR:
-            raise
-    return await _fetch(connection, "SHOW SLAVE STATUS")  # before MySQL 8.0.22
+def _texts(value: str | bytes | None, field_type: int) -> tuple[str, ...]:
+    """Return a value as the program `mysql` prints it, and as Python does."""
+    if value is None:
+        return ("NULL",)
+    text = value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+    return text, str(decoders.get(field_type, str)(text))

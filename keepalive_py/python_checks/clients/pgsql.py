@@ -2,34 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 import ssl
-from collections.abc import Mapping
+import time
+from functools import lru_cache
 from typing import Any, Final
 
 import asyncpg
 
 from keepalive_py.python_checks import Result, Target
-from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_lag, judge_row
+from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_lag, judge_value
+from keepalive_py.python_checks.clients.pgsql_lag import SAMPLE, Replica, Sample
 
 ROLE: Final = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
-# The last transaction of an idle primary is old. So a connected replica that has replayed all has no lag.
-LAG: Final = """
-    SELECT CASE
-        WHEN EXISTS (SELECT FROM pg_stat_wal_receiver)
-            AND pg_last_wal_receive_lsn() <= pg_last_wal_replay_lsn()
-        THEN 0
-        ELSE extract(epoch FROM now() - pg_last_xact_replay_timestamp())
-    END::float8
-"""
+SAMPLE_INTERVAL: Final = 0.2  # s
+PLAIN_TYPES: Final = frozenset({"text", "varchar", "bpchar", "name", "int2", "int4", "int8", "bool"})
+COMMENTS: Final = r"(?:\s|--.*|/\*.*?\*/)*+"
+CAN_BE_COPIED: Final = re.compile(rf"(?i){COMMENTS}(\(|SELECT|WITH|VALUES|TABLE|INSERT|UPDATE|DELETE)")
+LAST_SEMICOLON: Final = re.compile(rf"(;{COMMENTS})+$")
+FIRST_FIELD: Final = re.compile(r'"((?:[^"]|"")*+)"')
 
 
 async def check(
     target: Target, context: ssl.SSLContext | None = None, server_name: str | None = None
 ) -> Result:
     options = target.options
+    halfway = time.monotonic() + float(options["connect_timeout"]) / 2
     try:
         connection = await asyncpg.connect(
-            host=server_name or target.address,
+            host=target.address,
             port=target.port,
             user=options["username"],
             password=options.get("password", ""),
@@ -40,21 +42,70 @@ async def check(
             server_settings={"application_name": "keepalive-py"},
         )
         try:
-            return await _judge(connection, options)
+            return await _judge(connection, target, halfway)
         finally:
             await connection.close(timeout=1)  # it also cancels a query that has timed out
     except asyncpg.PostgresError as error:
         return Result(False, f"error {error.sqlstate}: {error}")
 
 
-async def _judge(connection: Any, options: Mapping[str, str]) -> Result:
+async def _judge(connection: Any, target: Target, halfway: float) -> Result:
+    options = target.options
     if (role := options.get("role")) is not None:
         is_replica, is_read_only = await connection.fetchrow(ROLE)
         state = "replica" if is_replica else "read-only primary" if is_read_only else "primary"
         if state != role:
             return Result(False, f"the server is a {state}, expected a {role}")
     if role == "replica" and "max_lag" in options:
-        result = judge_lag(await connection.fetchval(LAG), float(options["max_lag"]))
+        result = await _judge_lag(connection, target, halfway)
         if not result.passed:
             return result
-    return judge_row(await connection.fetchrow(options.get("query", DEFAULT_QUERY)), options)
+    query, expected = options.get("query", DEFAULT_QUERY), options.get("expect")
+    if expected is not None and CAN_BE_COPIED.match(query):
+        columns = (await connection.prepare(query, name="")).get_attributes()
+        if columns and columns[0].type.name not in PLAIN_TYPES:
+            return await _judge_as_printed(connection, query, columns[0].type.oid, expected)
+    row = await connection.fetchrow(query)
+    return judge_value(_texts(row[0]) if row else (), expected)
+
+
+@lru_cache(maxsize=10_000)
+def _replica_at(endpoint: str, limit: float) -> Replica:
+    return Replica(limit)
+
+
+async def _judge_lag(connection: Any, target: Target, deadline: float) -> Result:
+    limit = float(target.options["max_lag"])
+    replica = _replica_at(target.endpoint, limit)
+    while True:
+        replica.add(Sample(*await connection.fetchrow(SAMPLE)))
+        if replica.is_certain or time.monotonic() + SAMPLE_INTERVAL > deadline:
+            return judge_lag(replica.lag, limit)
+        await asyncio.sleep(SAMPLE_INTERVAL)
+
+
+async def _judge_as_printed(connection: Any, query: str, type_id: int, expected: str) -> Result:
+    """Compare the server's own text, which asyncpg only gets by COPY. That of Python matches too."""
+    output = bytearray()
+
+    async def collect(data: bytes) -> None:
+        output.extend(data)
+
+    statement = LAST_SEMICOLON.sub("", query)
+    await connection.copy_from_query(f"{statement}\n", output=collect, format="csv", force_quote=True)
+    if (field := FIRST_FIELD.match(output.decode("utf-8", "replace"))) is None:
+        return judge_value(_texts(None) if output else (), expected)
+    texts = [field[1].replace('""', '"')]
+    if texts != [expected]:
+        name = await connection.fetchval("SELECT format_type($1, -1)", type_id)
+        if not name.startswith("record"):  # it cannot be read from a text
+            texts += _texts(await connection.fetchval(f"SELECT $1::text::{name}", texts[0]))
+    return judge_value(texts, expected)
+
+
+def _texts(value: object) -> tuple[str, ...]:
+    if value is None:
+        return "NULL", ""
+    if isinstance(value, bool):
+        return ("t", "true") if value else ("f", "false")
+    return (value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value),)

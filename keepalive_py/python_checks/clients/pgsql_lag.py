@@ -1,0 +1,81 @@
+"""The lag of a PostgreSQL replica: for how long a commit has been invisible to its readers. Pure.
+
+A replica does not know when the records that it has yet to replay were written. The age of its last commit is
+only an upper limit, which is far too high after a quiet time. So the check compares samples of its positions.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, NamedTuple
+
+__all__ = ["SAMPLE", "Replica", "Sample"]
+
+SAMPLE: Final = """
+    SELECT extract(epoch FROM clock_timestamp())::float8,
+        coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::int8,
+        (pg_last_wal_replay_lsn() - '0/0')::int8,
+        extract(epoch FROM pg_last_xact_replay_timestamp())::float8,
+        EXISTS (SELECT FROM pg_stat_wal_receiver),
+        pg_is_wal_replay_paused()
+"""
+MAX_SAMPLES: Final = 10_000
+PAGE_BYTES: Final = 8192
+MAX_FRAGMENT_BYTES: Final = 3 * PAGE_BYTES
+
+
+class Sample(NamedTuple):
+    """`time` is by the clock of the replica, `committed_at` by that of the primary."""
+
+    time: float
+    received: int
+    replayed: int
+    committed_at: float | None
+    is_connected: bool
+    is_paused: bool
+
+    def has_replayed(self, position: int) -> bool:
+        """Between commits the primary sends whole pages, whose last record lacks its end."""
+        is_cut = position % PAGE_BYTES == 0 and not self.is_paused
+        return position - self.replayed <= (MAX_FRAGMENT_BYTES if is_cut else 0)
+
+
+class Replica:
+    """`lag` is the estimate in seconds, None if nothing is replicated. `is_certain`: another sample would not
+    move it to the other side of `limit`."""
+
+    def __init__(self, limit: float) -> None:
+        self.lag: float | None = None
+        self.is_certain = False
+        self._limit = limit
+        self._last: Sample | None = None
+        self._pending: deque[Sample] = deque(maxlen=MAX_SAMPLES)  # not replayed up to their position
+        self._complete_at: float | None = None  # all that had been received by then is replayed
+
+    def add(self, sample: Sample) -> None:
+        if self._last is not None and sample.replayed < self._last.replayed:  # restarted or rebuilt
+            self._last = self._complete_at = None
+            self._pending.clear()
+        least, most = self._find_bounds(sample)
+        was_within = self._last is not None and self.lag is not None and self.lag <= self._limit
+        self._last, self.is_certain = sample, True
+        if least > self._limit:
+            self.lag = least
+        elif not sample.is_connected or (most is not None and most <= self._limit):
+            self.lag = most
+        else:  # it stays on its side of the limit
+            self.lag, self.is_certain = least if was_within else most, False
+
+    def _find_bounds(self, sample: Sample) -> tuple[float, float | None]:
+        pending, last = self._pending, self._last
+        while pending and sample.has_replayed(pending[0].received):
+            self._complete_at = pending.popleft().time
+        least = sample.time - pending[0].time if pending else 0.0
+        if sample.is_connected and sample.has_replayed(sample.received):
+            self._complete_at = sample.time
+        elif sample.is_connected and not (pending and pending[-1].received == sample.received):
+            pending.append(sample)
+        if last is not None and sample.committed_at and sample.committed_at != last.committed_at:
+            least = max(least, last.time - sample.committed_at)  # this commit was invisible then
+        known = [each for each in (self._complete_at, sample.committed_at) if each is not None]
+        return least, sample.time - max(known) if known else None
