@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextvars
 import errno
@@ -22,12 +23,13 @@ from keepalive_py.python_checks import Result, Target
 from keepalive_py.python_checks.importing import CheckFunction, is_async
 from keepalive_py.python_checks.messages import Run
 
-__all__ = ["CLEAN_UP_TIME", "call", "describe", "end_calls", "secrets_of", "timed_out"]
+__all__ = ["CLEAN_UP_TIME", "call", "count_threads", "describe", "end_calls", "secrets_of", "timed_out"]
 
 CLEAN_UP_TIME: Final = 1.0  # s
 NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)
 
 _tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
+_threads: set[int] = set()  # of plain functions
 
 
 async def call(function: CheckFunction, run: Run) -> Verdict:
@@ -46,6 +48,11 @@ async def end_calls() -> None:
     """Let the cancelled functions end their sessions, before this process ends."""
     if _tasks:
         await asyncio.wait(_tasks, timeout=CLEAN_UP_TIME)
+
+
+def count_threads() -> int:
+    """Return a lower limit: `threading` knows only some of the threads of plain functions."""
+    return max(threading.active_count(), 1 + len(_threads))
 
 
 def timed_out(run: Run) -> Failed:
@@ -73,13 +80,16 @@ async def _call_in_thread(function: CheckFunction, target: Target) -> object:
     outcome.set_running_or_notify_cancel()
 
     def work() -> None:
+        _threads.add(threading.get_ident())
         try:
             outcome.set_result((function(target), None))
         except BaseException as error:  # a future of asyncio refuses or converts some exceptions
             outcome.set_result((None, error))
+        _threads.discard(threading.get_ident())
 
     try:
-        threading.Thread(target=contextvars.copy_context().run, args=(work,), daemon=True).start()
+        # `Thread.start` waits until the thread runs, which on a busy host would stall the loop.
+        _thread.start_new_thread(contextvars.copy_context().run, (work,))
     except RuntimeError as refusal:
         raise LocalProbeError(Reason.LOCAL_ERROR, str(refusal)) from None
     result, error = await asyncio.wrap_future(outcome)

@@ -6,14 +6,13 @@ import asyncio
 import os
 import resource
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers.called.common import Function
 from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
-from keepalive_py.python_checks.calling import end_calls
+from keepalive_py.python_checks.calling import count_threads, end_calls
 from keepalive_py.python_checks.importing import CheckFunction, is_async
 from keepalive_py.python_checks.loop import MIN_STALL, Running, WorkerLoop, perform
 from keepalive_py.python_checks.messages import MAX_RUNNING, Request, encode_verdict
@@ -112,7 +111,7 @@ class ConcurrentRuns:
             self._send(["exhausted", f"leaks {MAX_MEMORY} MB of memory"])
         elif _first_free_descriptor() > self._max_descriptors:
             self._send(["exhausted", f"leaks {self._max_descriptors} descriptors"])
-        elif threading.active_count() > MAX_THREADS:
+        elif count_threads() > MAX_THREADS:
             self._send(["exhausted", f"leaks {MAX_THREADS} threads"])
 
 

@@ -11,7 +11,6 @@ import os
 import resource
 import selectors
 import sys
-import threading
 import time
 from collections.abc import Callable
 from contextvars import Context, ContextVar
@@ -23,7 +22,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.probing.sockets import set_source
-from keepalive_py.python_checks.calling import call, timed_out
+from keepalive_py.python_checks.calling import call, count_threads, timed_out
 from keepalive_py.python_checks.importing import CheckFunction
 from keepalive_py.python_checks.messages import HEARTBEAT, Run
 
@@ -101,7 +100,7 @@ class StallClock(selectors.EpollSelector):
         self._usage = now
         if now.ru_nvcsw == before.ru_nvcsw:  # it has never slept
             seconds = min(seconds, now.ru_utime + now.ru_stime - before.ru_utime - before.ru_stime)
-        elif threading.active_count() == 1:
+        elif count_threads() == 1:
             return seconds
         return seconds if seconds >= MIN_WORK else 0.0
 

@@ -104,7 +104,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
     unaudited = re.compile(
         r"\bctypes\.(CDLL|cdll|PyDLL)|os\.(mkfifo|mknod|sched_set|setpriority|nice|setns|unshare|chroot|set\w*id\b)"
         r"|setrlimit|prlimit|dir_fd=|fcntl\.ioctl|\bimport (syslog|multiprocessing)"
-        r"|os\.umask|threading\.(Thread|Timer)\("
+        r"|os\.umask|threading\.(Thread|Timer)\(|start_new_thread"
     )
     modules = {
         str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if unaudited.search(path.read_text())
@@ -117,6 +117,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "system/identity.py", "system/process.py", "track_file/inotify.py", "vrrp/event_loop.py",
         "vrrp/process.py", "vrrp/scheduling.py", "kernel/iptables_legacy.py",
         "client_address/component.py", "probing/calculator.py", "probing/child_end.py",
+        "python_checks/calling.py", "python_checks/forked_runs.py",
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",
     }  # fmt: skip
 
