@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from ipaddress import ip_address
 from itertools import islice
 from typing import Final, TypeVar
@@ -27,6 +27,7 @@ from keepalive_py.diagnosis.host import local_programs
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
+from keepalive_py.diagnosis.served import Served, is_suspicion
 from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.host_network import Host
@@ -85,6 +86,7 @@ class Diagnosis(Component):
         self._outage = ""  # why DPVS is known to be dead
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
+        self._served: Served | None = None  # from the first suspicion on
         self._tracker = HalfOpenTracker()
         self._refusals = Refusals(self._dataplane.name)
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
@@ -221,9 +223,12 @@ class Diagnosis(Component):
 
     async def _inspect(self) -> float:
         config, start = self._config, self._next_batch
+        served = self._served.places(time.monotonic()) if self._served else ()
         self._inspected[start], cost = await self._in_thread(
-            lambda: _inspect(config, start, self._dataplane.name)
+            lambda: _inspect(config, start, self._dataplane.name, served)
         )
+        if self._served is None and any(map(is_suspicion, self._inspected[start])):
+            self._served, self._stamp = Served(), ""
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
         if not self._next_batch:
             self._inspected.pop(EARLIER, None)
@@ -247,6 +252,8 @@ class Diagnosis(Component):
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
             self._tracker.update(sample := read_sample(self._dataplane.name))
+            if self._served is not None:
+                self._served.update(sample, time.monotonic())
             if sample and self._conditions is not None and self._conditions.forwarding_off:
                 with contextlib.closing(Host()) as host:
                     self._used_locally |= {
@@ -289,7 +296,7 @@ def _find_obstacles(
     return merged(problems), fitness
 
 
-def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:
+def _inspect(config: Config, start: int, dataplane: str, served: Collection[str] = ()) -> list[Problem]:
     with contextlib.closing(NodeChecks(config, dataplane)) as checks:
         differences = Differences(checks, Policies(config))
         return merged(
@@ -300,6 +307,7 @@ def _inspect(config: Config, start: int, dataplane: str) -> list[Problem]:
                 *problems_of(checks.examine(replace(service, servers=service.servers[:MAX_SERVERS]))),
                 *differences.of(service),
             )
+            if not (is_suspicion(problem) and problem.where in served)
         )
 
 
