@@ -64,7 +64,7 @@ class Host(BasicHost):
         return await choose(
             name,
             namespace=config.global_defs.net_namespace_ipvs,
-            warn=log.warning if config.virtual_servers else log.logger.debug,
+            warn=log.event if config.virtual_servers else log.logger.debug,
             agent=agent_of(config),
             marks=FwmarkSettings.of(config.global_defs),
             state=state,

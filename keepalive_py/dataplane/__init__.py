@@ -45,7 +45,8 @@ from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.plan.fwmarks import FwmarkSettings
-from keepalive_py.system import entropy
+from keepalive_py.problem import Problem
+from keepalive_py.system import entropy, keeper
 from keepalive_py.system.log import NO_RESOURCES
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -166,5 +167,8 @@ async def _with_fwmarks(
         await with_marks.open()
     except (FeatureMissing, KernelError, OSError) as error:
         warn(f"nftables_ipvs: {error}; using one service for each address of a group")
+        what, remedy = "a group has one service for each address", "load nf_tables, and restart the daemon"
+        problem = Problem("setting_substituted", what, "nftables_ipvs", str(error), remedy)
+        keeper.current().hold(problem.where, [problem])
         return dataplane
     return with_marks

@@ -25,7 +25,9 @@ from keepalive_py.plan.steps import (
     Step,
 )
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 MAX_LOGGED: Final = 10  # differences of one reading
 MAX_SHOWN: Final = 100  # differences in the status
@@ -58,6 +60,7 @@ class Drift:
         self.unrepaired: frozenset[str] = frozenset()  # already logged
         self.counts: Counter[str] = Counter()
         self.repaired = 0
+        self._condition = Condition()
 
     def update(self, steps: Sequence[Step], *, repairing: bool) -> None:
         """Take the steps that would undo the changes that a reading found."""
@@ -71,6 +74,9 @@ class Drift:
         elif before and not steps:
             self.warn("IPVS table is correct again")
         self.repaired += len(steps) if repairing else 0
+        what, remedy = "another program has changed the table", "undo that, or set `drift repair`"
+        first = () if repairing else steps[:1]
+        self._condition.set(Problem("table_drifted", what, "", f"it needs: {step}", remedy) for step in first)
 
     def _log(self, steps: Sequence[Step], *, repairing: bool) -> None:
         action = "repairing" if repairing else "not repairing"

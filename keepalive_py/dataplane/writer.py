@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
@@ -175,7 +176,7 @@ class TableWriter:
         self.warn = warn
         self.default_interval = interval
         self.policy = Reconcile()
-        self.step_error_log = StepErrorLog(warn)
+        self.step_error_log = StepErrorLog(partial(log.condition, "step_refused"))
         self.mirror = TableMirror(dataplane, self.step_error_log, self.schedule_read)
         self.dirty: set[int] = set()
         self.all_dirty = False
@@ -274,7 +275,7 @@ class TableWriter:
                 await self._sync_dirty()
         except (KeepaliveError, OSError) as error:
             if str(error) != self.error:
-                self.warn(f"IPVS update failed: {error}; table unchanged, retrying")
+                log.condition("table_unknown", f"IPVS update failed: {error}; table unchanged, retrying")
             self._on_failure(str(error))
         except Exception as error:
             log.internal_error("the table", error)

@@ -98,7 +98,7 @@ class LoadBalancer:
         self.flow_expiry = FlowExpiry(self, dataplane.name, state)
         self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry)
         self.writer = TableWriter(
-            dataplane, self.desired.batches, on_synced, log.warning, reconcile_interval, self.on_drift
+            dataplane, self.desired.batches, on_synced, log.event, reconcile_interval, self.on_drift
         )
         self.writer.step_error_log.on_error = self.on_step_error
         self.order = ServerOrder(self.flow_expiry.removal_ends_connections)

@@ -19,6 +19,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Key, Override, Overrides, from_json
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.system import log
+from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 
@@ -32,7 +33,6 @@ def _from_version_1(saved: Json) -> Json:
 
 FILE: Final = Format("overrides.json", 2, {1: _from_version_1})
 TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
-RETRY_INTERVAL: Final = 30.0  # seconds from a failed write to the next
 MAX_TIMER: Final = 86400.0  # seconds; the time of day may be changed meanwhile
 
 
@@ -62,6 +62,7 @@ class OverrideStore(Component):
         self._writes: set[asyncio.Task[bool]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
+        self._pause = 0.0
 
     async def prepare(self, config: Config) -> None:
         """At the start, load the overrides of the last process that have not expired."""
@@ -183,13 +184,16 @@ class OverrideStore(Component):
         if successful and self.unsaved:
             log.info("Overrides are saved again")
         elif not successful and not self.unsaved:
-            log.warning("Cannot save overrides: a restart would restore the previous ones; retrying")
-        self.unsaved = not successful
+            log.condition(
+                "state_not_saved",
+                "Cannot save overrides: a restart would restore the previous ones; retrying",
+            )
+        self.unsaved, self._pause = not successful, 0.0 if successful else next_pause(self._pause)
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None
         if self.unsaved:
-            self._retry_timer = asyncio.get_running_loop().call_later(RETRY_INTERVAL, self._save_soon)
+            self._retry_timer = asyncio.get_running_loop().call_later(self._pause, self._save_soon)
 
 
 def parse_overrides(saved: Json) -> list[Override]:

@@ -13,7 +13,6 @@ from until import until
 
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.control_backend import ControlBackend
-from keepalive_py.daemon.overrides import store as overrides
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.system.state_directory import StateDirectory
@@ -249,10 +248,10 @@ async def test_an_address_that_is_not_announced(announced: tuple[Rig, Announced]
     assert work.woken == 0
 
 
+@pytest.mark.usefixtures("short_back_off")
 async def test_what_could_not_be_written_down_is_said_and_written_later(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(overrides, "RETRY_INTERVAL", 0.01)
     state = StateDirectory(str(tmp_path))
     rig = await start(TWO, state=str(tmp_path))
     assert (await give(rig, "drain", A))["persisted"]

@@ -100,7 +100,7 @@ async def test_health_goes_on_where_others_changes_stay(start: Start) -> None:
     assert await rig.table() == {SERVICE: {f"{B}:80": 9, f"{C}:80": 1}}
     assert [str(step) for step in rig.dataplane.history] == [f"delete {A}:80 from {SERVICE}"]
     await changed(rig, EditDestination(OURS, Destination(endpoint(B), weight=1)))
-    assert rig.lines[-1] == "IPVS table is correct again"
+    assert rig.lines[-2:] == ["IPVS table is correct again", "Problem table_drifted has ended"]
 
 
 async def test_a_reload_repairs_what_was_only_told(start: Start) -> None:

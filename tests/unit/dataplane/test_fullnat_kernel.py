@@ -19,6 +19,7 @@ from strategies import loaded
 
 from keepalive_py.client_address.ebpf.inserter import InsertProgram, OptionInserter
 from keepalive_py.config.model import Forwarding
+from keepalive_py.daemon.components import Components
 from keepalive_py.dataplane import ipvs, ipvs_socket
 from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
@@ -42,6 +43,7 @@ from keepalive_py.plan.steps import (
 )
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey
 from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.system import keeper
 from keepalive_py.system.state_directory import StateDirectory
 
 KEY = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("192.0.2.1"), 80))
@@ -344,7 +346,7 @@ async def test_problems_come_from_the_kernel_in_use(plane, monkeypatch) -> None:
         await component.configure(loaded(NEEDS_MORE).config)
 
     def problems():
-        return [(each.kind, each.where) for component in components for each in component.problems()]
+        return [(each.kind, each.where) for each in Components(*components).problems()]
 
     assert (inserter.status(), replicator.status()) == ({}, {})
     assert problems() == [("udp_dropped", "UDP 192.0.2.1:53"), ("not_implemented", "")]
@@ -373,7 +375,7 @@ async def test_an_option_that_cannot_be_inserted_is_a_problem_of_the_inserter(mo
     monkeypatch.setattr(InsertProgram, "update", refuse)
     inserter = OptionInserter("ipvs", StateDirectory(""))
     await inserter.prepare(loaded(NEEDS_MORE).config)
-    (problem,) = inserter.problems()
+    (problem,) = keeper.current().problems()
     await inserter.close(keep_table=True)
     assert (problem.kind, problem.evidence.endswith("no eBPF")) == ("toa_not_inserted", True)
 
