@@ -149,12 +149,6 @@ def traceback_of(where: str, error: BaseException | None) -> None:
     logger.error(f"internal error in {where}: {text}", kind="mistake", problem="internal_error")
 
 
-def warn_ratelimited(text: str, **fields: object) -> None:
-    """Log a warning at most once per REPEAT_INTERVAL."""
-    if _logged.is_new(text):
-        warning(text, **fields)
-
-
 def _origin(error: BaseException | None) -> tuple[str, int | None]:
     frames = traceback.extract_tb(error.__traceback__) if error is not None else None
     return (frames[-1].filename, frames[-1].lineno) if frames else ("", 0)

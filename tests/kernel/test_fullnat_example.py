@@ -49,7 +49,7 @@ def test_the_example_works(capsys: pytest.CaptureFixture[str]) -> None:
                 return bool(client.recv(100))
 
         with visiting(visit):
-            result = doctor(example.node, "--control", str(example.daemon.control))
+            result = doctor(example.node, "--control", str(example.daemon.control), "--wait", "5")
         assert (result["state"], example.daemon.status()["problems"]) == ("ok", []), result["summary"]
 
         with example.client.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as client:

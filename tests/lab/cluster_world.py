@@ -125,7 +125,7 @@ class World:
                 switch, content_of=self.files.__getitem__, replace_content=self.files.__setitem__, vs_name=str
             ),
             mock.patch.multiple(
-                log, info=self.note, warning=self.note, warn_ratelimited=self.note, logger=logger,
+                log, info=self.note, warning=self.note, frequent_event=self.note, logger=logger,
                 internal_error=lambda where, error: self.check(False, f"error in {where}: {error!r}"),
             ),
         ):  # fmt: skip

@@ -69,7 +69,10 @@ class BalancerProblems(Component):
         for service in self._balancer.services:
             for server in () if service.suspended else service.servers:
                 for checker in server.checkers:
-                    if isinstance(last := checker.last, Unknown) and last.detail not in known:
+                    last = checker.last
+                    if isinstance(last, Unknown) and not (
+                        last.detail and any(each.endswith(last.detail) for each in known)
+                    ):
                         where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
                         evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                         remedy = "correct the check, or mend this node: keepalive-ctl checks"
