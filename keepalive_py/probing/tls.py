@@ -39,10 +39,9 @@ def client_context(
             context.load_cert_chain(
                 files.certificate, files.key, files.password.text if files.password else ""
             )
-        except (OSError, ValueError) as error:
-            raise LocalProbeError(
-                Reason.LOCAL_ERROR, f"client certificate {files.certificate}: {error}"
-            ) from None
+        except (OSError, ValueError) as error:  # which does not say what file it is about
+            names = " with key ".join(filter(None, (files.certificate, files.key)))
+            raise LocalProbeError(Reason.LOCAL_ERROR, f"client certificate {names}: {error}") from None
     return context
 
 

@@ -28,7 +28,7 @@ EXCEPTIONS = {
 LEFT_OUT = re.compile(
     r"^(net_namespace\w*|instance|\w+_affinity|\w+_rt_priority|\w+_no_swap|\w+_auto_priority\w*|vrf|use_ipvlan"
     r"|use_vmac|expected_sessions|lvs_sync_daemon|lvs_timeouts|nftables_ipvs|require_module|dpvs|flowtable|toa"
-    r"|vip_bind_dev|webhook remote|endpoint https://etcd)\b"
+    r"|vip_bind_dev|no_accept|webhook remote|endpoint https://etcd)\b"
 )
 # Blocks that cost a process. A case has them only if they name its thing.
 COSTLY = re.compile(r"^(cluster|session_replication|bgp_announcer|(PYTHON|MYSQL|PGSQL|LDAP|GRPC)_CHECK)\b")
@@ -98,6 +98,8 @@ def configuration(thing):
     text = text.replace("TCP_CHECK {", SWITCH + "TCP_CHECK {")
     quorum = "".join(re.findall("quorum_.*\n", text))
     text = text.replace(quorum, "").replace("omega\n", f"omega\n{quorum}")
+    if thing.block == "SSL":
+        text = re.sub("tls_ca .*\n", "", text)  # it would take the place of `ca`
     if "bgp_announcer" not in text:
         text = text.replace("omega\n", "omega\nvip_bind_dev lo\n")
     text = text.replace("process haproxy -f /etc/haproxy.cfg", "process sleep 3600")
