@@ -9,6 +9,7 @@ KEEPALIVE_SEED repeats a run that failed.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -26,7 +27,9 @@ from lab.flows import Greeter, Load
 from lab.fullnat import LOCAL, VIP, Fullnat
 from lab.needs import lacking, without_nat_by_nftables
 
+from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.kernel.codecs.nftables import TABLE
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.lab.waiting import equal, eventually
 
 LACKING = lacking("nft", "ip", "ipvsadm") or without_nat_by_nftables()
@@ -125,7 +128,7 @@ class Story:
             if "rule" in item and item["rule"]["chain"].startswith("pool"):
                 chains[item["rule"]["chain"]] = _drawn(item["rule"])
             elif "map" in item:
-                protocol = item["map"]["name"].rstrip("46").upper()
+                protocol = item["map"]["name"].rstrip("46 ").upper()
                 for key, verdict in item["map"].get("elem", []):
                     address, port = key["concat"]
                     leads[f"{protocol} {_end(address, port)}"] = verdict["jump"]["target"]
@@ -242,7 +245,11 @@ class Story:
         self.lab.node.output(["nft", "flush ruleset"])
 
     def somebody_takes_an_element(self) -> None:
-        self.lab.node.output(["nft", f"delete element inet keepalive_py tcp4 {{ {VIP[4]} . 81 }}"])
+        with contextlib.closing(NamedTable(TABLE, str(self.lab.node.path))) as kernel:
+            kernel.lookups()  # after a flush the map has a name that nft cannot read
+            kernel.transact(
+                list(kernel.codec.delete_elements("tcp4", [encode_endpoint(ip_address(VIP[4]), 81)]))
+            )
 
     def somebody_changes_weights(self) -> None:
         end = _end(_address(4, 1), PORT)

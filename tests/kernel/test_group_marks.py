@@ -69,7 +69,11 @@ def use(group: str, protocol: str, server: str, more: str = "") -> str:
 
 def ruleset(namespace: Namespace) -> list[str]:
     """What `nft` lists; of maps and of chains the order in which they were made is no matter."""
-    text = re.sub(r'packets \d+ bytes \d+| comment "\w+"', "", namespace.output(["nft", "list", "ruleset"]))
+    text = re.sub(
+        r'packets \d+ bytes \d+| comment "\w+"|(?<=_map) (?= )',
+        "",
+        namespace.output(["nft", "list", "ruleset"]),
+    )
     return sorted(line.strip(" \t,}{") for line in text.replace("elements = {", "\n").splitlines())
 
 
@@ -251,8 +255,8 @@ def test_what_a_stranger_removes_comes_back(topology: Topology, daemon: Daemon) 
     served(topology, VIP[4], SECOND)
     before = ruleset(topology.node)
 
-    for command in ("delete table ip keepalived_ipvs", "flush chain ip keepalived_ipvs in",
-                    "flush map ip keepalived_ipvs tcp_map"):  # fmt: skip
+    for command in ("flush map ip keepalived_ipvs tcp_map", "flush chain ip keepalived_ipvs in",
+                    "delete table ip keepalived_ipvs"):  # fmt: skip
         topology.node.output(["nft", *command.split()])
         equal(lambda: ruleset(topology.node), before, within=30, what=f"the table after {command}")
     served(topology, VIP[4], SECOND)

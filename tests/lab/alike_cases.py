@@ -195,7 +195,8 @@ def test_rules_that_only_ipvs_meets_are_named(chain):
     firewall.add_rules(chain.node, Hook("filter", INPUT, 0), barring, table="filter")
     firewall.add_rules(chain.node, Hook("nat", PREROUTING, -100), translating, table="ports")
     firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0), to_port(90) + firewall.set_mark(7))
-    others = service(4, 81), service(head="fwmark 7", method="NAT")
+    # The ports of a mark are unknown, so any filter may bar its clients.
+    others = service(4, 81), service(4, 0, "bypass_input_filter", head="fwmark 7", method="NAT")
     chain.run(service(method="NAT"), *others)
     kinds = {"filter_bypassed", "translated_to_service", "mark_too_late"}
     if is_ipvs(chain):

@@ -77,7 +77,7 @@ def test_a_small_node_removes_the_services_of_a_killed_one_and_is_small_after_th
     assert is_small(daemon.child.pid)
 
 
-@pytest.mark.parametrize("spare", [1, 3, 5])
+@pytest.mark.parametrize("spare", [1, 3, 4])
 def test_a_balancer_that_lacked_descriptors_starts_at_the_next_reload(chain, spare):
     daemon = chain.daemon
     chain.use("auto", "--dump-dir", str(daemon.directory))
