@@ -26,7 +26,7 @@ from keepalive_py.python_checks.messages import Run
 __all__ = ["CLEAN_UP_TIME", "call", "count_threads", "describe", "end_calls", "secrets_of", "timed_out"]
 
 CLEAN_UP_TIME: Final = 1.0  # s
-NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)
+NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)  # in the code of a user
 
 _tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
 _threads: set[int] = set()  # of plain functions
@@ -71,7 +71,7 @@ async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
         result = function(target) if is_async(function) else await _call_in_thread(function, target)
         return _judge_result(await result if inspect.isawaitable(result) else result, secrets)
     except BaseException as error:  # sys.exit() must not end the worker
-        return _judge_error(error, secrets)
+        return _judge_error(error, secrets, is_ours=run.function.is_ours)
 
 
 async def _call_in_thread(function: CheckFunction, target: Target) -> object:
@@ -111,7 +111,7 @@ def _judge_result(result: object, secrets: list[str]) -> Verdict:
     return Passed(reason, weight)
 
 
-def _judge_error(error: BaseException, secrets: list[str]) -> Verdict:
+def _judge_error(error: BaseException, secrets: list[str], *, is_ours: bool) -> Verdict:
     """Libraries wrap the error of the socket, which tells whether the server or this host has failed."""
     text = describe(error, secrets)
     for cause in _causes(error):
@@ -124,7 +124,7 @@ def _judge_error(error: BaseException, secrets: list[str]) -> Verdict:
             return Failed(Reason.TIMEOUT, text)
         if number in LOCAL_ERRORS:
             return Unknown(LOCAL_ERRORS[number], os.strerror(number))
-        if number in PEER_ERRORS and number not in NOT_ONLY_OF_SOCKETS:
+        if number in PEER_ERRORS and (is_ours or number not in NOT_ONLY_OF_SOCKETS):
             return Failed(PEER_ERRORS[number], text)
     return Failed(Reason.FAULT, text)
 

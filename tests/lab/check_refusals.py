@@ -98,7 +98,8 @@ def run_checks(node, addresses, port=9, more="", checks=CHECKS, timeout=1, engin
     assert loaded.exit_status == 0, loaded.diagnostics
     config = vet(loaded).config
 
-    async def run_server(engine, server):
+    async def run_server(engine, number, server):
+        await asyncio.sleep(0.1 * number)  # all at once would overload the workers in the test kernel
         results = await asyncio.gather(*(run_once(engine, check) for check in server.checks))
         return dict(zip(checks, (verdict for verdict, _ in results), strict=True))
 
@@ -110,7 +111,10 @@ def run_checks(node, addresses, port=9, more="", checks=CHECKS, timeout=1, engin
             await workers.prepare(config)
             await workers.wait_imported()
             return await asyncio.gather(
-                *(run_server(engine, each.real_servers[0]) for each in config.virtual_servers)
+                *(
+                    run_server(engine, number, each.real_servers[0])
+                    for number, each in enumerate(config.virtual_servers)
+                )
             )
         finally:
             await workers.close()
