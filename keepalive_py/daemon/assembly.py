@@ -148,7 +148,7 @@ class Assembly:
         observer = Observer(
             host.create_client_source(dataplane.name, relay, balancer.flow_expiry.reschedule_syns),
             Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
-            access.refused_at_input,
+            access.count_refused,
         )
 
         # The cluster.

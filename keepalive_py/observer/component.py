@@ -33,7 +33,7 @@ UNOBSERVED: Final = Problem(
 
 
 class Observer(Component):
-    """The component. `barred` returns the packets that access lists drop after the observer has seen them."""
+    """The component. `barred` returns the packets that access lists have dropped."""
 
     name = "observer"
 

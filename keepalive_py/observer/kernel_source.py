@@ -83,9 +83,11 @@ class KernelSource:
 
     def _build(self, config: Config, members: Members) -> Objects:
         blocks = [service.vs for service in members.services]
+        methods = {rs.forwarding for vs in blocks for rs in vs.real_servers}
         options = rules.Options(
             in_ipvs=self._dataplane == IPVS,
-            has_fullnat=any(rs.forwarding is Forwarding.FNAT for vs in blocks for rs in vs.real_servers),
+            has_fullnat=Forwarding.FNAT in methods,
+            is_tracked=self._dataplane != IPVS or methods == {Forwarding.FNAT},
             has_syn_proxy=any(vs.syn_proxy for vs in blocks),
             redispatches=any(vs.redispatch for vs in blocks),
         )

@@ -37,11 +37,22 @@ HOLD_TIME, PASS_TIME = 1.5, 8
 HEARTBEAT_TIME: Final = 1
 HEARTBEAT_MARK: Final = 0x6B700042
 MAX_CLIENTS, MAX_CONNECTIONS = 4096, 1 << 16
-# At both hooks a packet has the addresses of client and server, also with FULLNAT.
-ARRIVE, LEAVE = Hook("filter", objects.PREROUTING, -95), Hook("filter", objects.POSTROUTING, 75)
+# At these hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
+# some 300 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
+# `nat` see only the first packet.
+FORWARD, OUTPUT = Hook("filter", objects.FORWARD, -50), Hook("filter", objects.OUTPUT, 50)
+LEAVE: Final = Hook("nat", objects.POSTROUTING, 75)
+ARRIVE_PRIORITY: Final = -95
 EXPIRING: Final = objects.SET_DYNAMIC | objects.SET_TIMEOUT
 TCP: Final = rule.of_protocol(Protocol.TCP)
 FLAGS: Final = SYN | ACK | RST | FIN
+# The kernel masks four bytes faster than one.
+IS_PLAIN: Final = (
+    TCP
+    + load(rule.payload(rule.TRANSPORT_HEADER, 12, 4))
+    + rule.mask(bytes([0, SYN | RST, 0, 0]))
+    + rule.compare(bytes(4))
+)
 CONSTANT: Final = rule.next_number(1, 0)
 ACKNOWLEDGEMENT: Final = rule.payload(rule.TRANSPORT_HEADER, 8, 4)
 ICMP_TYPE, ICMP_CODE = (rule.payload(rule.TRANSPORT_HEADER, offset, 1) for offset in (0, 1))
@@ -54,6 +65,7 @@ Names = Mapping[Way, Collection[bytes]]  # see `targets.names_of`
 class Options(NamedTuple):
     in_ipvs: bool
     has_fullnat: bool
+    is_tracked: bool  # conntrack follows all services
     has_syn_proxy: bool
     redispatches: bool
 
@@ -77,16 +89,23 @@ class Packet(NamedTuple):
 def table(servers: Names, services: Iterable[ServiceKey], options: Options) -> Objects:
     """Return the table with no server released."""
     built = Objects()
-    arrive = [TCP + rule.tcp_flags(0, SYN | RST) + ACCEPT, *_count_arrivals(built, services, options)]
-    leave = [TCP + rule.tcp_flags(0, SYN) + ACCEPT] if all(way.sees_answers for way in servers) else []
+    _count_arrivals(built, services, options)
+    forward, leave = list[bytes](), list[bytes]()
+    output = [IS_PLAIN + ACCEPT] if all(way.sees_answers for way in servers) else []
     for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
         rules = _Rules(built, way, servers[way], options)
-        leave += rules.requests()
-        arrive += rules.answers() if way.sees_answers else ()
+        output += rules.requests("begin", waits=True, counts=options.in_ipvs)
+        if way.sees_answers and not options.in_ipvs:
+            forward += rules.requests("wait", waits=True, counts=False)
+            leave += rules.requests("count", waits=False, counts=True)
+        forward += rules.answers() if way.sees_answers else ()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
     beat = rule.has_number(rule.MARK, HEARTBEAT_MARK) + CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
-    built.chains["arrive"] = Chain(tuple(arrive), ARRIVE)
-    built.chains["leave"] = Chain((*leave, beat + rule.DROP), LEAVE)
+    built.chains["output"] = Chain((*output, beat + rule.DROP), OUTPUT)
+    if forward:
+        built.chains["forward"] = Chain((IS_PLAIN + ACCEPT, *forward), FORWARD)
+    if leave:
+        built.chains["leave"] = Chain(tuple(leave), LEAVE)
     return built
 
 
@@ -101,18 +120,19 @@ def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objec
     return built
 
 
-def _count_arrivals(built: Objects, services: Iterable[ServiceKey], options: Options) -> Iterator[bytes]:
+def _count_arrivals(built: Objects, services: Iterable[ServiceKey], options: Options) -> None:
     rules = [rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT] if options.has_syn_proxy else []
     for kind, name in add_service_sets(built, "services", services):
         key, counters = (
-            load(*kind.in_packet if options.in_ipvs else kind.in_connection),
+            load(*kind.in_packet),
             f"arrived_{kind.name}",
         )
         built.sets[counters] = Set(kind.in_packet, flags=EXPIRING)
         count = key + rule.count_in(counters, COUNT_TIME)
         rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(name) + count + ACCEPT)
     built.chains["arrived"] = Chain((*rules, ACCEPT))
-    yield TCP + rule.tcp_flags(SYN, FLAGS) + rule.jump("arrived")
+    hook = Hook("nat" if options.is_tracked else "filter", objects.PREROUTING, ARRIVE_PRIORITY)
+    built.chains["arrive"] = Chain((TCP + rule.tcp_flags(SYN, FLAGS) + rule.jump("arrived"),), hook)
 
 
 class _Rules:
@@ -124,46 +144,53 @@ class _Rules:
         for name in names:
             self._names.setdefault("_any" * (len(name) == LENGTH[way.family]), {})[name] = MEMBER
 
-    def requests(self) -> Iterator[bytes]:
-        """Yield the rules for packets that leave for a server."""
+    def requests(self, step: str, *, waits: bool, counts: bool) -> Iterator[bytes]:
+        """Yield the rules for packets to a server. The `step` "begin" is at the hook `output`, which also has
+        our checks and the SYNs of the SYN proxy."""
         way, packet = self._way, _request(self._way)
         target, connection = packet.target, packet.connection
-        before = [] if way.method is Forwarding.TUN else [rule.FROM_THIS_HOST + ACCEPT]
-        begin = [self._count("begun", target), self._wait(target, WAIT_TIME)]
-        if way.sees_answers:
-            begin.append(self._is_answered(packet.client[0]) + self._count("known", target))
-            if self._options.has_syn_proxy and self._options.redispatches:
-                # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
-                is_proxied = load(ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
-                begin.append(is_proxied + self._keep("passing", connection, PASS_TIME))
-        else:
+        before, actions = [], [self._wait(target, WAIT_TIME)] if waits else []
+        if step != "wait" and way.method is not Forwarding.TUN:
+            before.append(rule.FROM_THIS_HOST + ACCEPT)  # its answer is not forwarded
+        if counts:
+            known = (
+                self._is_answered(packet.client[0]) + self._count("known", target)
+                if way.sees_answers
+                else b""
+            )
+            actions.append(self._count("begun", target) + known)
+        if not way.sees_answers:
             before.append(self._keep("pending", connection, ACK_TIME))
-            done = [load(*connection) + rule.delete_from(self._name("pending")), *self._complete(target)]
+            done = (
+                load(*connection) + rule.delete_from(self._name("pending")) + b"".join(self._complete(target))
+            )
             is_first = packet.has_flags(ACK, SYN | ACK | RST) + self._has("pending", connection)
-            yield is_first + self._chain("complete", packet, done)
+            yield is_first + done + ACCEPT
+        elif step == "begin" and self._options.has_syn_proxy and self._options.redispatches:
+            # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
+            is_proxied = load(ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
+            actions.append(is_proxied + self._keep("passing", connection, PASS_TIME))
         for suffix, is_ours, _ in self._servers(packet):
-            # Clients choose the port, so only one that the server has served can make it a suspect.
-            others = (
-                [self._lacks("served", target) + self._count("others", target[:1]) + ACCEPT] if suffix else []
-            )
-            yield (
-                packet.has_flags(SYN)
-                + is_ours
-                + self._chain(f"begin{suffix}", packet, before + others + begin)
-            )
+            rules = before + actions
+            if (
+                suffix
+            ):  # clients choose the port, so only one that the server has served can make it a suspect
+                count = self._count("others", target[:1]) if counts else b""
+                rules.insert(len(before), self._lacks("served", target) + count + ACCEPT)
+            yield packet.has_flags(SYN) + is_ours + self._chain(step + suffix, packet, rules)
 
     def answers(self) -> Iterator[bytes]:
         """Yield the rules for what a server answers to a SYN."""
-        family, is_own = self._way.family, rule.TO_THIS_HOST + ACCEPT
+        family = self._way.family
         server, server_port, client, client_port = rule.ENDS[family]
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
-        done = [is_own, *self._complete(packet.target), self._keep("clients", (client,), CLIENT_TIME)]
+        done = [b"".join(self._complete(packet.target)), self._keep("clients", (client,), CLIENT_TIME)]
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
         for suffix, is_ours, name in self._servers(packet):
             yield packet.has_flags(SYN | ACK) + is_ours + self._chain("complete", packet, done)
             is_ours += self._has("served", packet.target) if suffix else b""
-            rules = [is_own, self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
+            rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
             yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
 
         protocol, kind = UNREACHABLE[family]
@@ -174,7 +201,7 @@ class _Rules:
         for suffix, is_ours, name in self._servers(quoted, "icmp_"):
             # An error may quote too little for the flags.
             is_later = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
-            rules = [is_own, is_later, *self._refusal(quoted, "icmp_", suffix, name)]
+            rules = [is_later, *self._refusal(quoted, "icmp_", suffix, name)]
             yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
 
     def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:

@@ -35,7 +35,7 @@ class Totals:
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
 
     def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
-        """`barred` are the packets that access lists have dropped after their arrival, by service."""
+        """`barred` are the packets that access lists have dropped, by service."""
         begun, completed, sent = Counter[ServerState](), Counter[ServerState](), Counter[ServiceState]()
         for target, count in reading.begun.items():
             for service, server in self._members.of(target):

@@ -94,10 +94,10 @@ def test_without_a_keyword_the_status_names_a_server_that_refuses(make_pool):
     assert "keepalive_py_clients" not in firewall.tables(pool.node)
 
 
-def test_syns_that_die_on_the_node_are_its_problem(make_pool):
+def test_syns_that_die_on_the_node_are_its_problem(make_pool, dataplane):
     pool = make_pool()
     pool.run(pool.text("observe_clients"))
-    set_rules(pool.node, f"tcp dport {PORT} drop", hook="postrouting")
+    set_rules(pool.node, f"tcp dport {PORT} drop", hook="input" if dataplane == "ipvs" else "postrouting")
     with pool.traffic(10, timeout=0.5):
         eventually(lambda: "syns_lost" in pool.problems(), within=30, what="the problem")
         set_rules(pool.node)

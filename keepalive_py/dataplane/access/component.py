@@ -99,10 +99,7 @@ class AccessLists(Component):
         """Return the refused packets of each service that has a list."""
         return self._refused
 
-    async def refused_at_input(self) -> Mapping[str, int]:
-        """Return the packets of each service that passed the hook `prerouting` and were refused."""
-        if self._dataplane != IPVS:
-            return {}
+    async def count_refused(self) -> Mapping[str, int]:
         await self.refresh()
         return self._refused
 

@@ -151,11 +151,8 @@ def compare(value: bytes, *, equal: bool = True) -> bytes:
     return expression("cmp", sreg=REGISTER, op=not equal, data=DATA(value=value))
 
 
-# `fib saddr type local` and `fib daddr type local`
-FROM_THIS_HOST, TO_THIS_HOST = (
-    expression("fib", dreg=REGISTER, result=3, flags=flags) + compare(struct.pack("=I", 2))
-    for flags in (1, 2)
-)
+# `fib saddr type local`
+FROM_THIS_HOST: Final = expression("fib", dreg=REGISTER, result=3, flags=1) + compare(struct.pack("=I", 2))
 
 
 def has_bits(field: Field, bits: int) -> bytes:
