@@ -64,9 +64,10 @@ class NamedTable(NfTables):
         self._is_replacing = False
 
     def exists(self) -> bool:
-        return self._read_handle() is not None
+        return self.read_handle() is not None
 
-    def _read_handle(self) -> int | None:
+    def read_handle(self) -> int | None:
+        """Return the kernel's number for the table, which is another each time that it is created."""
         return next((number_in(each, "handle") for each in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None)
 
     def remove(self) -> None:
@@ -101,7 +102,7 @@ class NamedTable(NfTables):
         is_replacing, self._is_replacing = self._is_replacing, False
         super().transact(messages, commit=commit)
         if is_replacing and commit:
-            self._handle = self._read_handle() or 0
+            self._handle = self.read_handle() or 0
 
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the
@@ -169,7 +170,7 @@ class NamedTable(NfTables):
             lookup = dict(nft.decode_expressions(rule.get("expressions", b""))).get("lookup", {})
             chains.setdefault(text_of(rule["chain"]), []).append(text_of(lookup.get("set", b"")))
         if chains:
-            self._handle = self._handle or self._read_handle()
+            self._handle = self._handle or self.read_handle()
             self._adopt_suffix(itertools.chain.from_iterable(chains.values()))
         return {name: [each.removesuffix(nft.PRIVATE) for each in sets] for name, sets in chains.items()}
 

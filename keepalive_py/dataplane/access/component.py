@@ -119,9 +119,9 @@ class AccessLists(Component):
         return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
 
     async def _restore(self) -> None:
-        """After a flush, the lists return before their services."""
-        if self._tables and self._lists.chains and not self._error and not has_table(TABLE, self._namespace):
-            await self._in_thread(self._tables.repair)
+        """After a flush or a load, the lists return before their services."""
+        if self._tables and self._lists.chains and not self._error and self._tables.is_replaced():
+            await self._in_thread(self._repair_tables)
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         def locked() -> T:
@@ -161,12 +161,15 @@ class AccessLists(Component):
         if before or unserved:
             self._writer.mark_all_dirty()
 
-    def _repair(self, is_changing: bool) -> None:
+    def _repair_tables(self) -> None:
         assert self._tables is not None
         if self._lingering or self._tables.may_differ():
             if self._existing(self._leaving()) != self._lingering:
-                self._write(is_changing)
+                self._write(is_changing=False)
             self._tables.repair()
+
+    def _repair(self, is_changing: bool) -> None:
+        self._repair_tables()
         if (every_packet := self._needs_every_packet()) != self._every_packet:
             self._every_packet = every_packet
             self._write_lists()
@@ -221,7 +224,7 @@ class AccessLists(Component):
                 where = str(next(slots(vs, self._policies.config)).service.key)
                 remedy = "correct the list" if policy.fault else "mend that, or take the list off the service"
                 yield Problem("access_list_missing", what, where, cause, remedy, Severity.CRITICAL)
-        for key in sorted(map(str, self._lingering)):
+        for key in sorted(map(str, self._lingering)) if self._dataplane == IPVS else ():
             what = "the service is closed: it had an access list, and is no longer configured"
             yield Problem(
                 "access_list_left", what, key, "the kernel still has it", "delete it, or configure it"

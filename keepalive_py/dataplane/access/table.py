@@ -30,6 +30,7 @@ class AccessTables:
 
     def __init__(self, namespace: str | None) -> None:
         self.is_owned = False
+        self._namespace = namespace
         self._main, self._copy = _Table(TABLE, namespace), _Table(OWNED_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
@@ -48,6 +49,11 @@ class AccessTables:
         for table in (self._main, self._copy):
             if table not in self._in_use:
                 table.remove()
+
+    def is_replaced(self) -> bool:
+        """Return whether the table is gone or another one. Any thread may call it."""
+        with contextlib.closing(NamedTable(TABLE, self._namespace)) as table:
+            return table.read_handle() != self._main.written
 
     def may_differ(self) -> bool:
         return bool(self._in_use) and self._main.generation() != self._generation
@@ -93,6 +99,7 @@ class _Table(NamedTable):
 
     def __init__(self, name: str, namespace: str | None) -> None:
         super().__init__(name, namespace)
+        self.written: int | None = None  # the handle of the table at the end of the last `write`
         self._filled: set[str] = set()  # an earlier process may have ended while it filled a set
 
     def write(self, wanted: Objects) -> None:
@@ -117,6 +124,7 @@ class _Table(NamedTable):
             old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
         old.elements = found.sets
         self.transact(list(self.codec.changes(old, rest)))
+        self.written = self._handle
 
     def _replace(self, wanted: Objects) -> None:
         """If the lists do not fit into one transaction, their services are closed until they are filled."""
