@@ -47,12 +47,14 @@ class SilenceInDoubt(ProbeFailed):
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark."""
+    """Local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark. With
+    `is_optional`, the kernel chooses the address while this host lacks it."""
 
     address: Address | None = None
     port: int = 0
     interface: str | None = None
     mark: int = 0
+    is_optional: bool = False
 
 
 ANYWHERE: Final = Source()
@@ -249,7 +251,7 @@ def source_of(config: NetworkCheckConfig) -> Source:
     if config.bindto is None and config.bind_if is None and not config.fwmark:
         return ANYWHERE
     port = config.bind_port if config.bindto is not None else 0
-    return Source(config.bindto, port, config.bind_if, config.fwmark)
+    return Source(config.bindto, port, config.bind_if, config.fwmark, config.is_bindto_optional)
 
 
 def connection(config: NetworkCheckConfig, data: bytes = b"") -> Connect:

@@ -47,7 +47,7 @@ def ping_check(config: PingCheck, ping: Ping) -> Probe:
 def _source(config: PingCheck) -> Source:
     if config.bindto is None and config.bind_if is None:
         return ANYWHERE
-    return Source(config.bindto, interface=config.bind_if)
+    return Source(config.bindto, interface=config.bind_if, is_optional=config.is_bindto_optional)
 
 
 CHECKER: Final = Checker(

@@ -61,6 +61,7 @@ from keepalive_py.kernel.bpf import programs
 from keepalive_py.node.bound_addresses import BoundAddresses
 from keepalive_py.observer.component import Observer
 from keepalive_py.observer.judge import Pools
+from keepalive_py.observer.local_sources import LocalSources
 from keepalive_py.observer.relay import Relay
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
@@ -205,6 +206,7 @@ class Assembly:
             LocalAddresses(
                 dataplane.name, state.path
             ),  # after the announcer, which withdraws while they exist
+            LocalSources(dataplane.name),
             balancer.event_checks,
             host.create_python_checks(basic.engine),
             balancer.overrides,

@@ -11,4 +11,5 @@
 | `totals` | the numbers of all servers, and the SYNs that reach none; pure |
 | `component` | all of these as a part of the daemon |
 | `relay`, `relay_flows` | take checks and probes to the virtual address of a DR or TUN server |
+| `local_sources` | the local addresses of FULLNAT that checks cannot use |
 """

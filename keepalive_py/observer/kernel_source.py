@@ -159,7 +159,10 @@ class KernelSource:
     async def connect(self, target: Target, rs: RealServer) -> Verdict:
         try:
             with self._open(target.way.family, socket.SOCK_STREAM) as probe, contextlib.ExitStack() as stack:
-                probe.bind((str(_source_of(rs) or ""), 0))
+                try:
+                    probe.bind((str(_source_of(rs) or ""), 0))
+                except OSError:  # the checks report that
+                    probe.bind(("", 0))
                 if target.virtual is not None and target.way.inner is target.way.family:
                     stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
                 await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))

@@ -38,7 +38,7 @@ HEARTBEAT_TIME: Final = 1
 HEARTBEAT_MARK: Final = 0x6B700042
 MAX_CLIENTS, MAX_CONNECTIONS = 4096, 1 << 16
 # At these hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
-# some 300 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
+# some 350 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
 # `nat` see only the first packet.
 FORWARD, OUTPUT = Hook("filter", objects.FORWARD, -50), Hook("filter", objects.OUTPUT, 50)
 LEAVE: Final = Hook("nat", objects.POSTROUTING, 75)
@@ -177,18 +177,19 @@ class _Rules:
             ):  # clients choose the port, so only one that the server has served can make it a suspect
                 count = self._count("others", target[:1]) if counts else b""
                 rules.insert(len(before), self._lacks("served", target) + count + ACCEPT)
-            yield packet.has_flags(SYN) + is_ours + self._chain(step + suffix, packet, rules)
+            action = rules[0] + ACCEPT if len(rules) == 1 else self._chain(step + suffix, packet, rules)
+            yield packet.has_flags(SYN) + is_ours + action
 
     def answers(self) -> Iterator[bytes]:
         """Yield the rules for what a server answers to a SYN."""
         family = self._way.family
         server, server_port, client, client_port = rule.ENDS[family]
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
-        done = [b"".join(self._complete(packet.target)), self._keep("clients", (client,), CLIENT_TIME)]
+        done = b"".join(self._complete(packet.target)) + self._keep("clients", (client,), CLIENT_TIME)
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
         for suffix, is_ours, name in self._servers(packet):
-            yield packet.has_flags(SYN | ACK) + is_ours + self._chain("complete", packet, done)
+            yield packet.has_flags(SYN | ACK) + is_ours + done + ACCEPT
             is_ours += self._has("served", packet.target) if suffix else b""
             rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
             yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)

@@ -98,6 +98,8 @@ def set_source(sock: SocketType, source: Source) -> None:
                 sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind(sockaddr(Endpoint(source.address, source.port), source.interface))
     except OSError as error:
+        if source.is_optional and error.errno == errno.EADDRNOTAVAIL:
+            return
         sock.close()
         raise local_error(error.errno or 0, step) from None
 

@@ -58,6 +58,18 @@ def test_redispatch_works_beside_other_features_and_after_a_flush(make_pool, blo
     assert [each for each in kill_under_traffic(pool, "silent") if each.has_failed] == []
 
 
+@pytest.mark.parametrize("line", ["", "half_open"])
+def test_checks_come_from_a_local_address_if_the_node_has_it(make_pool, line):
+    pool = make_pool("FNAT")
+    set_rules(pool.hosts[1], "ip saddr 10.2.0.50 reject with tcp reset")
+    text = pool.text("check_via_service", "delay_loop 0.2", check=f"retry 0\n{line}")
+    pool.run(text)
+    pool.wait_for_line("Removing service [10.2.0.12]")
+    pool.run(text.replace("10.2.0.50", "10.200.0.1"))
+    pool.wait_for_line("Adding service [10.2.0.12]")
+    assert "10.200.0.1" in pool.problems()["check_not_via_service"]
+
+
 def test_a_single_client_outlives_a_restart_of_each_server_in_turn(make_pool):
     pool = make_pool()
     pool.run(pool.text("redispatch", NO_CHECKS))

@@ -202,6 +202,7 @@ class NetworkCheckConfig(CheckConfig):
     bindto: Address | None = keyword(
         "bindto", IpAddress(), default=None, check=same_family, doc="Source address of the check."
     )
+    is_bindto_optional: bool = field(default=False, compare=False)  # it comes from check_via_service
     bind_port: int = keyword(
         "bind_port", Integer(1, 65535, lenient=True), default=0, doc="Source port; needs bindto."
     )

@@ -73,7 +73,8 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     resolve_clients(draft, context.service_defaults, group)
     local = resolve_local_addresses(draft, context.local_groups)
     if local is not None and (values.get("check_from_local_address") or values["check_via_service"]):
-        values["real_servers"] = list(check_sources(values["real_servers"], local))
+        is_optional = not values.get("check_from_local_address")
+        values["real_servers"] = list(check_sources(values["real_servers"], local, is_optional=is_optional))
     result: VirtualServer = build_block(draft)
     return result
 

@@ -200,20 +200,24 @@ def _clear_one_packet(draft: Draft) -> None:
         draft.values["scheduler_flags"] = flags & ~SchedulerFlag.ONE_PACKET
 
 
-def check_sources(servers: Sequence[RealServer], group: LocalAddressGroup) -> Iterator[RealServer]:
+def check_sources(
+    servers: Sequence[RealServer], group: LocalAddressGroup, *, is_optional: bool = False
+) -> Iterator[RealServer]:
     """Yield the servers. Checks of FNAT servers without `bindto` get a local address as source."""
     for server in servers:
         if server.forwarding is Forwarding.FNAT:
-            checks = tuple(_bind_check(check, server, group) for check in server.checks)
+            checks = tuple(_bind_check(check, server, group, is_optional) for check in server.checks)
             server = replace(server, checks=checks)
         yield server
 
 
-def _bind_check(check: CheckConfig, server: RealServer, group: LocalAddressGroup) -> CheckConfig:
+def _bind_check(
+    check: CheckConfig, server: RealServer, group: LocalAddressGroup, is_optional: bool
+) -> CheckConfig:
     if not isinstance(check, NetworkCheckConfig) or check.bindto is not None:
         return check
     source = _choose_address(group, family_of(check.target.address), str(server.endpoint))
-    return check if source is None else replace(check, bindto=source)
+    return check if source is None else replace(check, bindto=source, is_bindto_optional=is_optional)
 
 
 def _choose_address(group: LocalAddressGroup, family: Family, server: str) -> Address | None:

@@ -106,7 +106,8 @@ class HalfOpenSockets:
         self._sockets: dict[tuple[Source, Address], SynSocket] = {}
 
     def prepare(self, request: SendSyn, on_result: OnResult) -> HalfOpenCheck:
-        key = (request.source, request.source.address or local_address(request))
+        fixed = None if request.source.is_optional else request.source.address
+        key = (request.source, fixed or local_address(request))
         syn_socket = self._sockets.get(key)
         if syn_socket is not None and syn_socket.index != index_of(request.source.interface):
             self._sockets.pop(key).close()

@@ -1,5 +1,6 @@
 # FULLNAT: each node connects to the real servers from local addresses of its own.
 method: FNAT
+redispatch: true
 nodes:
   lb1: {local_addresses: [10.200.1.1-10.200.1.4]}
   lb2: {local_addresses: [10.200.2.1-10.200.2.4, 10.200.2.9]}

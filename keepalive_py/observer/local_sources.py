@@ -1,0 +1,65 @@
+"""Reports the local addresses of FULLNAT from which check_via_service cannot send its checks."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Iterator
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
+from keepalive_py.net import Address, family_of
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+
+__all__ = ["LocalSources"]
+
+INTERVAL: Final = 5.0  # s
+MISSING: Final = Problem(
+    "check_not_via_service",
+    "checks cannot come from this local address, and use that of the node",
+    remedy="name an interface, such as lo, behind it in its local_address_group",
+)
+
+
+class LocalSources(Component):
+    """The component. `dataplane` is the name of the dataplane."""
+
+    name = "local sources"
+
+    def __init__(self, dataplane: str) -> None:
+        self._is_on_host = dataplane != "memory"
+        self._condition = Condition()
+
+    async def configure(self, config: Config) -> None:
+        addresses = sorted(set(_sources(config)), key=str) if self._is_on_host else []
+
+        async def look() -> list[Problem]:
+            return [replace(MISSING, where=str(each)) for each in addresses if not _is_present(each)]
+
+        await (self._condition.keep(look, MISSING, every=INTERVAL) if addresses else self._condition.end())
+
+    async def release(self, *, keep_table: bool) -> None:
+        await self._condition.end()
+
+
+def _sources(config: Config) -> Iterator[Address]:
+    for vs in config.virtual_servers:
+        for rs in vs.real_servers if vs.check_via_service else ():
+            for check in rs.checks:
+                if isinstance(check, NetworkCheckConfig) and check.is_bindto_optional and check.bindto:
+                    yield check.bindto
+
+
+def _is_present(address: Address) -> bool:
+    with socket.socket(family_of(address), socket.SOCK_DGRAM) as unused:
+        try:
+            unused.bind((str(address), 0))
+        except OSError as error:
+            if error.errno != errno.EADDRNOTAVAIL:
+                raise
+            return False
+    return True
