@@ -188,7 +188,8 @@ class SessionReplicator(Component):
         else:
             self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._on_start)
             await self._worker.start()
-            await self._wait_for_copies(block.start_timeout)
+            if not self._condition.problems:  # after a failure the addresses are announced already
+                await self._wait_for_copies(block.start_timeout)
 
     async def _find_settings(self, config: Config, block: SessionReplication) -> tuple[Settings | None, str]:
         """Return the settings to run with, and why they are not those of `block`."""
