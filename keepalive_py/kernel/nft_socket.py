@@ -18,6 +18,7 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Receiv
 from keepalive_py.kernel.raw_tcp import attach
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
+MAX_RESTARTS = 50  # of a transaction that others keep overtaking
 
 
 class NfTables:
@@ -30,6 +31,8 @@ class NfTables:
         """Open the socket. Raises FeatureMissing."""
         self._socket = _open(namespace)
         self.transactions = 0  # that were applied
+        # Called before each transaction. If it returns True, no other may come between the two.
+        self.prepare: Callable[[], bool] | None = None
 
     def close(self) -> None:
         self._socket.close()
@@ -73,9 +76,24 @@ class NfTables:
         """
         if not messages:
             return
+        for _ in range(MAX_RESTARTS):
+            generation = self.generation() if self.prepare else 0
+            is_exclusive = self.prepare is not None and self.prepare()
+            if (
+                failed := self._send(messages, generation if is_exclusive else 0, commit=commit)
+            ) != errno.ERESTART:
+                break
+        if failed:
+            raise self._kernel_error("change the nf_tables table", failed)
+        self.transactions += commit
+
+    def _send(self, messages: Sequence[bytes], generation: int, *, commit: bool) -> int:
+        """Return the first errno."""
         first = self._socket.reserve(len(messages))
         messages = [*map(wire.without_acknowledgement, messages[:-1]), messages[-1]]
-        self._socket.send(wire.batch(wire.number_messages(messages, first), first, commit=commit))
+        self._socket.send(
+            wire.batch(wire.number_messages(messages, first), first, commit=commit, generation=generation)
+        )
         last = first + len(messages) - 1
         failed = 0
         for message in self._answers(first, last):
@@ -84,8 +102,7 @@ class NfTables:
                 break
         if failed:
             self._socket.drain()
-            raise self._kernel_error("change the nf_tables table", failed)
-        self.transactions += commit
+        return failed
 
     def _answers(self, first: int, last: int) -> Iterator[netlink.Message]:
         try:

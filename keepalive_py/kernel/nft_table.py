@@ -62,6 +62,7 @@ class NamedTable(NfTables):
         self._compared = -1  # the generation in which the table was as wanted
         self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
         self._is_replacing = False
+        self._was_flushed = False  # another program has removed or replaced the table, at any time
 
     def exists(self) -> bool:
         return self.read_handle() is not None
@@ -70,8 +71,12 @@ class NamedTable(NfTables):
         """Return the kernel's number for the table, which is another each time that it is created."""
         return next((number_in(each, "handle") for each in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None)
 
+    def _note_flush(self, handle: int | None) -> None:
+        self._was_flushed |= bool(self._handle) and handle != self._handle
+
     def remove(self) -> None:
-        if self.exists():
+        self._note_flush(handle := self.read_handle())
+        if handle is not None:
             self.transact(self.codec.deletion())
         self.owner_flags, self._handle, self.codec.suffix = None, None, ""
 
@@ -93,7 +98,9 @@ class NamedTable(NfTables):
         A restart of the firewall is a flush and a load, and we write between the two. A saved ruleset without
         `flush ruleset` then adds to our table, and fails as a whole if a key of a map has another value now.
         So after a flush the sets get private names."""
-        if self._handle is not None and not self.exists():
+        if self._handle:
+            self._note_flush(self.read_handle())
+        if self._was_flushed:
             self.codec.suffix = nft.PRIVATE
         self._is_replacing = True
         return [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
@@ -102,7 +109,7 @@ class NamedTable(NfTables):
         is_replacing, self._is_replacing = self._is_replacing, False
         super().transact(messages, commit=commit)
         if is_replacing and commit:
-            self._handle = self.read_handle() or 0
+            self._handle = self.read_handle() or -1
 
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the
@@ -136,7 +143,7 @@ class NamedTable(NfTables):
         """Sets whose names begin with one of `without_elements` are returned as empty."""
         found = Listing()
         for table in self.describe(nft.GET_TABLE, nft.TABLE_OF):
-            handle = number_in(table, "handle")
+            self._note_flush(handle := number_in(table, "handle"))
             found.is_active = not number_in(table, "flags") & ~objects.TABLE_OWNER
             found.is_loaded, self._handle = self._handle not in (None, handle), handle
         if not found.is_active:

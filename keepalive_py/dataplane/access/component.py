@@ -17,6 +17,7 @@ from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.access.table import TABLE, AccessTables, existing, guarded_services
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.fwmark import snat_layer
+from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -63,7 +64,8 @@ class AccessLists(Component):
         self._refused: dict[str, int] = {}
         if (layer := snat_layer(writer.dataplane)) is not None:
             layer.on_foreign_change.append(self._condition.wake)
-            layer.before_change = self._restore if self._dataplane == NFTABLES else None
+        if isinstance(layer, NftablesDataplane):
+            layer.before_each_change(self._restore)
 
     async def prepare(self, config: Config) -> None:
         """Put the lists in force before their services exist. Services that leave stay closed meanwhile."""
@@ -118,10 +120,15 @@ class AccessLists(Component):
     def _leaving(self) -> set[ServiceKey]:
         return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
 
-    async def _restore(self) -> None:
-        """After a flush or a load, the lists return before their services."""
-        if self._tables and self._lists.chains and not self._error and self._tables.is_replaced():
-            await self._in_thread(self._repair_tables)
+    def _restore(self) -> bool:
+        """After a flush or a load, write the lists before their services. Return whether another one in
+        between would leave a service open."""
+        if (tables := self._tables) is None or not self._lists.chains or self._error:
+            return False
+        if tables.is_replaced():
+            with self._lock:
+                self._repair_tables()
+        return not tables.is_owned
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         def locked() -> T:

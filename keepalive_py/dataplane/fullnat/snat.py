@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -69,7 +69,6 @@ class SnatDataplane(Layer):
         self._fullnat_services: set[ServiceKey] = set()
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: list[Callable[[], None]] = []  # for other tables that it may have hit
-        self.before_change: Callable[[], Awaitable[None]] | None = None
         self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
         self._monitor: NftablesMonitor | None = None
         self._lock = asyncio.Lock()
@@ -153,8 +152,6 @@ class SnatDataplane(Layer):
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
-                if self.before_change is not None:
-                    await self.before_change()
                 with self._unwatched(len(batch)):
                     refusals += await self._apply_batch(batch)
         return refusals

@@ -55,6 +55,10 @@ class NftablesDataplane(SnatDataplane):
         self._nat = DestinationNat(namespace)
         super().__init__(self._nat, FullnatSysctls(namespace, with_ipvs=False), namespace)
 
+    def before_each_change(self, prepare: Callable[[], bool]) -> None:
+        """See `NfTables.prepare`. It is called in a thread."""
+        self._nat.table.prepare = prepare
+
     def watch(self, changed: Callable[[], None]) -> None:
         super().watch(changed)
         self._nat.watch(changed)

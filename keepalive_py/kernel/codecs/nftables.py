@@ -153,11 +153,13 @@ def without_acknowledgement(item: bytes) -> bytes:
     return item[:6] + struct.pack("=H", struct.unpack_from("=H", item, 6)[0] & ~NLM_F_ACK) + item[8:]
 
 
-def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True) -> bytes:
+def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True, generation: int = 0) -> bytes:
     """Combine the messages into one transaction, which is applied completely or not at all. The kernel undoes
-    a transaction without an end: so `nft --check` works."""
+    a transaction without an end: so `nft --check` works. With a `generation` it answers ERESTART if another
+    transaction has come since."""
     begin, end = (
-        netfilter_message(kind, 0, resource=SUBSYSTEM, sequence=sequence) for kind in (BATCH_BEGIN, BATCH_END)
+        netfilter_message(kind, 0, body, resource=SUBSYSTEM, sequence=sequence)
+        for kind, body in ((BATCH_BEGIN, number(1, generation) if generation else b""), (BATCH_END, b""))
     )
     return begin + b"".join(messages) + (end if commit else b"")
 

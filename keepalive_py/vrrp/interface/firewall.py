@@ -154,8 +154,9 @@ def _silent(family: Family, filters: Filters) -> Objects:
         for index, packed, _ in sorted(filters.copies):
             is_copy = _leaves_by(index) + rule.load(rule.SOURCE[family]) + rule.compare(packed)
             rules.append(_icmpv6(ADVERTISEMENT) + is_copy + rule.DROP)
+    by_name = sorted(vmacs, key=lambda pair: _name(pair[0]))
     table.chains[REDIRECT] = Chain(
-        tuple(_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in sorted(vmacs))
+        tuple(_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in by_name)
     )
     table.chains["out"] = Chain((*rules, *table.chains["out"].rules), table.chains["out"].hook)
     return table

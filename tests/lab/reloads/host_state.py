@@ -18,6 +18,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
+from keepalive_py.kernel.codecs.nft_expressions import NO_INDEX
 from lab.firewall import NFT_13
 from lab.reloads.network import HOLDERS, run
 
@@ -113,7 +114,14 @@ def _sysctls() -> Iterator[tuple[str, object]]:
 
 
 def _nftables() -> Iterator[tuple[str, object]]:
-    listed = json.loads(run(f"{NFT_13} -j -s list ruleset"))  # 1.0.6 garbles the JSON of an owned table
+    text = run(f"{NFT_13} -j -s list ruleset")  # 1.0.6 garbles the JSON of an owned table
+    # The redirects of VMACs have indexes, which differ between hosts. Private names end with a blank.
+    text = re.sub(
+        r'"(107374\d{4})"',
+        lambda found: f'"{dict(socket.if_nameindex()).get(int(found[1]) ^ NO_INDEX)}"',
+        text,
+    )
+    listed = json.loads(re.sub(r'(?<=\w) "', '"', text))
     objects = [next(iter(each.items())) for each in listed["nftables"][1:]]
     yield from _nftables_services([(kind, each) for kind, each in objects if _table(each) == SERVICES_TABLE])
     rules = defaultdict(list)
