@@ -38,11 +38,12 @@ __all__ = ["ForkedRuns", "end_with_parent"]
 PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
 MAX_PROCESSES: Final = 128  # for each function
 # Runs that compete for the processors would time out together. So only a few may compute at a time; one that
-# has done so for a part of its timeout probably never ends, and makes way.
+# has had a processor for a part of its timeout may never end, and makes way at a lower priority.
 MAX_COMPUTING: Final = 2
-COMPUTING_PART: Final = 0.25
+COMPUTING_PART: Final = 0.15
 POLL_INTERVAL: Final = 0.01  # s
 NICENESS: Final = 5
+TICKS: Final = os.sysconf("SC_CLK_TCK")  # in a second
 
 Load = Callable[[Function], CheckFunction]
 
@@ -86,9 +87,7 @@ class ForkedRuns:
         processes = Counter(child.run.function.name for child in self._children)
         for name, requests in self._waiting.items():
             if room := min(len(requests), MAX_PROCESSES - processes[name]):
-                computing = sum(
-                    each.is_computing() for each in self._children if each.run.function.name == name
-                )
+                computing = sum(each.compete() for each in self._children if each.run.function.name == name)
                 for _ in range(min(room, MAX_COMPUTING - computing)):
                     self._start(requests.popleft())
         self._start_in(POLL_INTERVAL)
@@ -129,14 +128,16 @@ class Child:
         self._loop.add_reader(self._end, self._on_exit)
         self._timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_timeout)
 
-    def is_computing(self) -> bool:
-        if self._began_at and self._loop.time() - self._began_at > COMPUTING_PART * self.run.timeout:
-            return False
-        threads = Path(f"/proc/{self._pid}/task").glob("*/stat")
-        try:
-            return any(each.read_bytes().rpartition(b") ")[2].startswith(b"R") for each in threads)
-        except OSError:
-            return False
+    def compete(self) -> bool:
+        """Return whether it counts among those that compute. Lower its priority once it has had its part."""
+        with contextlib.suppress(OSError):
+            files = Path(f"/proc/{self._pid}/task").glob("*/stat")
+            threads = [each.read_bytes().rpartition(b") ")[2].split() for each in files]
+            ticks = sum(int(fields[11]) + int(fields[12]) for fields in threads)  # proc_pid_stat(5)
+            if self._began_at is None or ticks / TICKS < COMPUTING_PART * self.run.timeout:
+                return any(fields[0] == b"R" for fields in threads)
+            os.setpriority(os.PRIO_PGRP, self._pid, NICENESS)
+        return False
 
     def kill(self) -> None:
         for send in (os.kill, os.killpg):
@@ -204,7 +205,6 @@ def _run_child(run: Run, load: Load, writer: int) -> NoReturn:
     try:
         os.setpgid(0, 0)
         end_with_parent()
-        os.nice(NICENESS)
         asyncio.set_event_loop(loop := WorkerLoop())
         loop.run_until_complete(main())
     finally:
