@@ -55,7 +55,7 @@ def serves(site):
 
 
 def flap_server(site):
-    for value, word in (("1", "Lost quorum"), ("0", "Gained quorum")):
+    for value, word in (("1", "switch now FAULT"), ("0", "switch leaving FAULT")):
         before = site.log().count(word)
         Path("switch").write_text(value)
         eventually(lambda: site.log().count(word) > before, within=30, every=0.2, what=word)  # noqa: B023
@@ -133,7 +133,7 @@ def of_input(site, thing):
         return case._replace(works=is_in_effect, is_kept=True)
     if thing.keyword.endswith("fifo_script"):
         return case._replace(use=end_reader)
-    if thing.keyword.startswith(("notify", "quorum")):
+    if thing.keyword.startswith(("notify", "quorum", "failover")):
         flap = flap_master if thing.block.startswith("vrrp") else flap_server
         return case._replace(use=lambda: flap(site), needs_use=True)
     if thing.keyword in ("script", "misc_path"):

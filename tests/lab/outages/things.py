@@ -17,7 +17,7 @@ EXCEPTIONS = {
     r"^net_namespace ": "the daemon does not start without it, and says so",
     r"^(agent|device|vip_device|vrf|use_ipvlan|source|statistics) ": "needs DPVS, or a module of the kernel",
     r"example\.org": "needs a name server; the same keyword has a case on loopback",
-    r"^(real_server|sorry_server|connect_ip) ": "its loss is the verdict of a check",
+    r"^(\w*real_server|sorry_server|connect_ip) ": "its loss is the verdict of a check",
     r"^config_file ": "only a version from another node uses it: see tests/cluster",
     r" ka(vip|drain|hold)$| 192\.0\.2\.(1[016]|200?)$| 198\.51\.100\.10$| 10\.200\.0\.1$|::10$": (
         "the daemon creates it, and puts it back"
@@ -96,8 +96,9 @@ def configuration(thing):
         f"{line.text}\n" for line in LINES.values() if all(is_kept(LINES[head]) for head in line.heads)
     )
     text = text.replace("TCP_CHECK {", SWITCH + "TCP_CHECK {")
-    quorum = "".join(re.findall("quorum_.*\n", text))
-    text = text.replace(quorum, "").replace("omega\n", f"omega\n{quorum}")
+    scripts = "".join(re.findall("(?:quorum|failover)_.*\n", text))
+    backup = "backup_real_server 192.0.2.4 443 {\n}\n" * thing.keyword.startswith("failover")
+    text = text.replace(scripts, "").replace("omega\n", f"omega\n{scripts}{backup}")
     if thing.block == "SSL":
         text = re.sub("tls_ca .*\n", "", text)  # it would take the place of `ca`
     if "bgp_announcer" not in text:
