@@ -185,7 +185,7 @@ def of_output(site, thing):
         # The file exists only for a moment, which changes its directory.
         "reload_file": case._replace(use=site.reload, works=lambda: has_changed(path.parent)),
         "reload_time_file": case._replace(works=reloads_in_time),
-        "state_directory": case._replace(use=lambda: flap_server(site)),
+        "state_directory": case._replace(use=lambda: flap_master(site)),
     }[thing.keyword]
 
 
