@@ -248,7 +248,7 @@ def test_a_restart_writes_nothing_and_a_stop_leaves_nothing(chain):
         generation = table.generation()
         chain.daemon.kill()
         chain.run(*blocks)
-        assert table.generation() == generation + 1  # one table has got its new owner
+        assert table.generation() == generation + 2  # the owned table has ended, and is created and filled
     assert ask(connection) == before
     assert chain.daemon.stop() == 0
     assert not [name for name in (TABLE, SERVICES_TABLE) if has_table(name, str(chain.node.path))]

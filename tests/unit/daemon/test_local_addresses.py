@@ -122,7 +122,8 @@ async def test_foreign_addresses_are_used_and_kept(kernel: Kernel, tmp_path: Pat
     ours = daemon(tmp_path)
     await ours.prepare(config("10.200.0.1 back", "10.200.0.2 nowhere"))
     assert warned == [
-        "local addresses: there is no interface nowhere",
+        "Problem: local addresses: there is no interface nowhere; "
+        "remedy: correct the interface in the local_address_group, or create it",
         "Local address 10.200.0.1 on back was not added by keepalive-py: used, never removed",
     ]
     await ours.close(keep_table=False)
