@@ -88,7 +88,7 @@ class Diagnosis(Component):
         self._next_batch = 0
         self._served: Served | None = None  # from the first suspicion on
         self._tracker = HalfOpenTracker()
-        self._refusals = Refusals(self._dataplane.name)
+        self._refusals, self._counters_due = Refusals(self._dataplane.name), 0.0
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._stamp = ""  # of the traffic at the last sample
 
@@ -237,6 +237,10 @@ class Diagnosis(Component):
 
     async def _watch_connections(self) -> float:
         _, cost = await self._in_thread(self._sample_connections)
+        if self._refusals.watched and time.monotonic() >= self._counters_due:
+            began = time.process_time()
+            self._refusals.compare(await self._dataplane.counters(), time.monotonic())
+            self._counters_due = time.monotonic() + PAUSE_FACTOR * (time.process_time() - began)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:
             stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
@@ -262,7 +266,7 @@ class Diagnosis(Component):
                         if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
                     }
         self._stamp, mirror = stamp, self._writer.mirror
-        self._refusals.update(mirror.entries, self._tracker, mirror.owned.__contains__)
+        self._refusals.find_suspects(mirror.entries, self._tracker, mirror.owned.__contains__)
         self._tracker.reset.clear()
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:

@@ -1,19 +1,18 @@
-"""Find servers that refuse their clients, from the sample of connections and without any rule.
+"""Find servers that refuse their clients, from the sample of connections, without a rule or a packet.
 
 IPVS shows a refused connection as closed, like one that was reset later. conntrack deletes it, so that only
-the counter of the nftables dataplane remains. Either is a suspicion, which an attempt to connect confirms.
+the counter of the nftables dataplane remains. Either is a suspicion. The server's counters confirm it: a
+refused connection has one packet in each direction.
 """
 
 from __future__ import annotations
 
 import contextlib
-import errno
-import socket
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from ipaddress import ip_address
 from typing import Final
 
+from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.diagnosis.half_open import HalfOpenTracker, Target
 from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, kind_of
 from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
@@ -23,44 +22,50 @@ from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 
-MAX_PROBES: Final = 8  # of one look
-PROBE_TIMEOUT: Final = 0.25  # s
-REST: Final = 10.0  # s for which a server that has accepted the probe gets no other
+MIN_CONNECTIONS: Final = 2  # of one comparison
+IDLE_TIME: Final = 15.0  # s without them after which a server is no longer watched
+RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
 
 Member = tuple[ServiceKey, Endpoint]
 
 
 class Refusals:
-    """`update` blocks, in the namespace of the table. It raises KeepaliveError, OSError."""
-
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
         self._counted: dict[tuple[str, bytes], int] = {}
-        self._probed_at: dict[Endpoint, float] = {}
-        self._refusing: set[Member] = set()
+        self.watched: dict[Member, tuple[float, Counters] | None] = {}  # with the time of these counters
+        self._refused: dict[Member, int] = {}
 
-    def update(self, table: Table, tracker: HalfOpenTracker, is_ours: Callable[[ServiceKey], bool]) -> None:
-        now = time.monotonic()
-        suspects = set(
-            _closed(table, tracker) if self._dataplane == "ipvs" else self._vanished(table, tracker)
-        )
-        suspects = {each for each in suspects if now - self._probed_at.get(each[1], -REST) >= REST}
-        suspects = {each for each in suspects | self._refusing if is_ours(each[0]) and _serves(table, each)}
-        servers = sorted(
-            {server for _, server in suspects}, key=lambda each: self._probed_at.get(each, -REST)
-        )
-        refusing = {server for _, server in self._refusing}.difference(servers[:MAX_PROBES])
-        refusing.update(filter(_refuses, servers[:MAX_PROBES]))
-        self._probed_at.update(dict.fromkeys(servers[:MAX_PROBES], now))
-        self._refusing = {each for each in suspects if each[1] in refusing}
+    def find_suspects(
+        self, table: Table, tracker: HalfOpenTracker, is_ours: Callable[[ServiceKey], bool]
+    ) -> None:
+        """It blocks, in the namespace of the table. Raises KeepaliveError, OSError."""
+        new = _closed(table, tracker) if self._dataplane == "ipvs" else self._vanished(table, tracker)
+        members = (each for each in (*self.watched, *new) if is_ours(each[0]) and _serves(table, each))
+        self.watched = {each: self.watched.get(each) for each in members}
+        self._refused = {each: count for each, count in self._refused.items() if each in self.watched}
+
+    def compare(self, counters: Mapping[ServiceKey, ServiceCounters], now: float) -> None:
+        for member, earlier in list(self.watched.items()):
+            key, server = member
+            after = counters[key].destinations.get(server) if key in counters else None
+            if after is None:
+                continue
+            since, before = self.watched[member] = earlier or (now, after)
+            count = after.connections - before.connections
+            if count >= MIN_CONNECTIONS and _are_refusals(before, after, server):
+                self.watched[member], self._refused[member] = (now, after), count
+            elif count >= MIN_CONNECTIONS or now - since > IDLE_TIME:
+                del self.watched[member]
+                self._refused.pop(member, None)
 
     def problems(self) -> Iterator[Problem]:
-        for key, server in sorted(self._refusing, key=str):
+        for (key, server), count in self._refused.items():
             yield Problem(
                 "server_refuses",
                 "the server refuses its clients, and is still in the pool",
                 f"{server} of {key}",
-                "their handshakes were reset, and so was one from this node",
+                f"its last {count} handshakes were reset",
                 "start its service, check the port that clients use, or set `redispatch`",
                 Severity.CRITICAL,
             )
@@ -100,7 +105,7 @@ def _serves(table: Table, member: Member) -> bool:
     return destination is not None and destination.weight > 0 and destination.forwarding in OWN_PORT
 
 
-def _refuses(server: Endpoint) -> bool:
-    with socket.socket(server.family) as probe:
-        probe.settimeout(PROBE_TIMEOUT)
-        return probe.connect_ex((str(server.address), server.port)) == errno.ECONNREFUSED
+def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:
+    count, answers = after.connections - before.connections, after.packets_out - before.packets_out
+    is_bare = after.bytes_out - before.bytes_out < answers * (RESET_BYTES[server.address.version] + 4)
+    return is_bare and answers > count / 2 and after.packets_in - before.packets_in < 1.5 * count

@@ -89,8 +89,8 @@ def test_without_a_keyword_the_status_names_a_server_that_refuses(make_pool):
         eventually(
             lambda: "10.2.0.12:7000" in pool.problems().get("server_refuses", ""), within=30, what="it"
         )
-    pool.recover(pool.hosts[1])
-    equal(pool.problems, {}, within=30, what="no problem")
+        pool.recover(pool.hosts[1])
+        equal(pool.problems, {}, within=30, what="no problem")
     assert "keepalive_py_clients" not in firewall.tables(pool.node)
 
 
