@@ -57,6 +57,8 @@ class IgnoredSettings(Component):
 
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
     """Tell whether a part of the file does not run as it is written, and no other problem says so."""
+    if diagnostic.code == "fwmark-protocol":  # the service has that protocol too, so nothing is lost
+        return False
     code = diagnostic.code
     if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
         return False
