@@ -29,7 +29,8 @@ def run_python(*words, cwd):
 
 
 def test_the_test_suite(release):
-    assert "16 passed" in run_python(
+    count = 23 if release == "401787d" else 16
+    assert f"{count} passed" in run_python(
         "-m", "pytest", "-p", "no:cacheprovider", cwd=source_of(release) / "examples/testing"
     )
 

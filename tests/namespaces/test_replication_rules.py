@@ -31,4 +31,5 @@ def test_they_return_after_a_flush(tmp_path):
         chain.node.output(["nft", "--check", "-f", "-"], stdin=f"delete table inet {rules.NAME}\n{written}")
         for command in ("flush ruleset", f"flush chain inet {rules.NAME} prerouting"):
             chain.node.output(["nft", command])
-            equal(listed, written, within=30, what=chain.daemon.tail)
+            # Compared by words: after a flush, the names of the sets end with a blank.
+            equal(lambda: (listed() or "").split(), written.split(), within=30, what=chain.daemon.tail)

@@ -567,7 +567,7 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
     def replication():
         channel = Mock()
         task = node.namespace.call(
-            asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds())
+            asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds(), Mock())
         )
         eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
         yield
@@ -592,7 +592,9 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
     (node, other), channel = pair, Mock()
     node.table.close()
     other.start()
-    task = node.namespace.call(asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds()))
+    task = node.namespace.call(
+        asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds(), Mock())
+    )
 
     def entry_after_a_packet():
         send(outside, 1024, 1000, ACK)
