@@ -108,4 +108,5 @@ def _serves(table: Table, member: Member) -> bool:
 def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:
     count, answers = after.connections - before.connections, after.packets_out - before.packets_out
     is_bare = after.bytes_out - before.bytes_out < answers * (RESET_BYTES[server.address.version] + 4)
-    return is_bare and answers > count / 2 and after.packets_in - before.packets_in < 1.5 * count
+    sent = after.packets_in - before.packets_in  # none, if the firewall of this node has reset them
+    return is_bare and answers > count / 2 and count / 2 < sent < 1.5 * count
