@@ -26,7 +26,8 @@ FIRST_EPHEMERAL_PORT: Final = 32768
 class Conditions:
     """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
     `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`. `programs`: the
-    sockets for which `may_serve_clients` holds. `used_locally`: services of which this node is a client."""
+    sockets for which `may_serve_clients` holds. `used_locally`: services of which this node is a client.
+    `unharmed`: the families that have lost no packet since their forwarding is off."""
 
     absent: str = ""
     forwarding_off: frozenset[Family] = frozenset()
@@ -35,6 +36,7 @@ class Conditions:
     has_ipvs: bool = False
     programs: frozenset[Listener] = frozenset()
     used_locally: frozenset[ServiceKey] = frozenset()
+    unharmed: frozenset[Family] = frozenset()
 
 
 def may_serve_clients(listener: Listener) -> bool:
@@ -84,6 +86,8 @@ def unforwarded(
 ) -> list[Server]:
     """Return the servers whose answers the kernel does not forward."""
     if service.key.family not in conditions.forwarding_off:
+        return []
+    if service.key in conditions.used_locally and service.key.family in conditions.unharmed:
         return []
     routed = (server for server in service.servers if server.forwarding in conditions.routed)
     return [server for server in routed if not is_local(server.endpoint.address)]

@@ -23,7 +23,7 @@ from keepalive_py.diagnosis.blockers import Conditions, is_shared
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
-from keepalive_py.diagnosis.host import local_programs
+from keepalive_py.diagnosis.host import local_programs, unforwarded_packets
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
@@ -34,7 +34,7 @@ from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import own_inodes
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, Family, Protocol
-from keepalive_py.node.addresses import Fitness
+from keepalive_py.node.addresses import AddressState, Fitness
 from keepalive_py.node.component import Node
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -90,6 +90,7 @@ class Diagnosis(Component):
         self._tracker = HalfOpenTracker()
         self._refusals, self._counters_due = Refusals(self._dataplane.name), 0.0
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
+        self._unforwarded: dict[Family, int] = {}  # the counters when forwarding was first found off
         self._stamp = ""  # of the traffic at the last sample
 
     async def prepare(self, config: Config) -> None:
@@ -168,13 +169,20 @@ class Diagnosis(Component):
 
     async def _watch_forwarding(self) -> float:
         """Update the obstacles. This never pauses for longer: the other nodes wait for it."""
-        off = frozenset[Family]()
+        lost: dict[Family, int] = {}
         if self._families:
-            off, _ = await self._in_thread(lambda: frozenset(filter(is_forwarding_off, self._families)))
+            lost, _ = await self._in_thread(
+                lambda: {
+                    each: unforwarded_packets(each) for each in self._families if is_forwarding_off(each)
+                }
+            )
+        off = frozenset(lost)
+        self._unforwarded = {each: self._unforwarded.get(each, lost[each]) for each in off}
         refused = self._writer.step_error_log.logged.values()
         conditions = Conditions(
             absent=self._outage or ("there is no dataplane" if self._missing else ""),
             forwarding_off=off,
+            unharmed=frozenset(each for each in off if lost[each] == self._unforwarded[each]),
             used_locally=self._used_locally if off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
@@ -232,7 +240,11 @@ class Diagnosis(Component):
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
         if not self._next_batch:
             self._inspected.pop(EARLIER, None)
-        self._set_problems("network", merged(each for batch in self._inspected.values() for each in batch))
+        found = [each for batch in self._inspected.values() for each in batch]
+        if found and {each.state for each in self._node.addresses()} == {AddressState.STANDBY}:
+            # Only clients can show that the address is routed, and a backup has none.
+            found = [each for each in found if each.kind != "address_hidden"]
+        self._set_problems("network", merged(found))
         return cost
 
     async def _watch_connections(self) -> float:
@@ -296,7 +308,9 @@ def _find_obstacles(
     problems = []
     for service, is_cut_off in suspected:
         may_be_unused = service.key in conditions.used_locally or is_shared(service, programs)
-        problems.append(blockers.forwarding_problem(service, is_certain=is_cut_off and not may_be_unused))
+        is_certain = is_cut_off and not may_be_unused
+        if is_certain or service.key.family not in conditions.unharmed:
+            problems.append(blockers.forwarding_problem(service, is_certain=is_certain))
     return merged(problems), fitness
 
 

@@ -44,6 +44,14 @@ def rp_filter_drops() -> int:
     return int(values[names.index("IPReversePathFilter")])
 
 
+def unforwarded_packets(family: Family) -> int:
+    """Return the counter of the packets that the kernel has dropped because it does not forward."""
+    if family is Family.INET6:
+        return int(dict(map(str.split, (thread_net() / "snmp6").read_text().splitlines()))["Ip6InAddrErrors"])
+    names, values = map(str.split, (thread_net() / "snmp").read_text().splitlines()[:2])
+    return int(values[names.index("InAddrErrors")])
+
+
 def has_kernel_fullnat() -> bool:
     """Return whether IPVS has FULLNAT itself. It then takes the answers without forwarding."""
     try:

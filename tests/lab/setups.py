@@ -34,7 +34,8 @@ def rule(kind: str, hook: str, priority: int, text: str) -> str:
 class Setup:
     """`nodes`, `servers`, `router` and `clients` are commands, in which $N is the host's number. `cause` is
     the doctor's for a mistake, and `words` a part of its text. `program`: a port that the nodes serve.
-    `problems`: what the status rightly says of a set-up whose clients are served."""
+    `problems`: what the status rightly says of a set-up whose clients are served. `backup_problems`: what
+    only the backup says, which has no clients."""
 
     method: str = "NAT"
     config: str = ""
@@ -54,19 +55,19 @@ class Setup:
     cause: str = ""
     words: str = ""
     problems: tuple[str, ...] = ()
+    backup_problems: tuple[str, ...] = ()
 
 
 WORKING = {
     "one-way UDP without forwarding": Setup(
         config=service("NAT", protocol="protocol UDP"), nodes=NO_FORWARDING, protocol="UDP", needs_ipvs=True,
-        problems=("forwarding_off",),
     ),
     "a program and a disused service": Setup(
         config=service("NAT").replace("weight 1", FAILING), nodes=NO_FORWARDING, port=443, program=443,
-        server_port=82, problems=("forwarding_off", "no_server"),
+        server_port=82, problems=("no_server",),
     ),
     "NAT for the node's own programs": Setup(
-        nodes=NO_FORWARDING, client="node", problems=("forwarding_off", "vrrp_unfit")
+        nodes=NO_FORWARDING, client="node", backup_problems=("forwarding_off", "vrrp_unfit")
     ),
     "DR to the node itself": Setup(
         "DR", service("DR", servers=("10.2.0.1",)), NO_FORWARDING, program=80, needs_ipvs=True
@@ -295,9 +296,14 @@ def check_working(directory: Path, name: str) -> None:
         assert pair.masters() == [pair.node]
         with visiting(pair.ask):
             equal(
-                lambda: {each["kind"] for each in pair.daemon.status()["problems"]} - set(setup.problems),
-                set(), within=TIMEOUT, what=pair.daemon.tail,
-            )  # fmt: skip
+                lambda: [
+                    {each["kind"] for each in daemon.status()["problems"]}
+                    for daemon in (pair.daemon, pair.backup)
+                ],
+                [set(setup.problems), {*setup.problems, *setup.backup_problems}],
+                within=TIMEOUT,
+                what=pair.daemon.tail,
+            )
 
 
 def check_mistake(directory: Path, name: str) -> None:
