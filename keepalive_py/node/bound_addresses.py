@@ -66,6 +66,8 @@ class BoundAddresses(Component):
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._condition = Condition()
+        self._of_vrrp: set[tuple[Address, str]] = set()
+        self._conflicts = Condition()
 
     async def configure(self, config: Config) -> None:
         self._bound = [service for service in self._services() if service.vs.vip_device]
@@ -76,6 +78,7 @@ class BoundAddresses(Component):
                 [Problem("not_implemented", what, "", evidence, remedy)] if self._bound else []
             )
             return
+        self._leave_to_vrrp(config)
         if self._placement is None:
             self._ownership.load()
             if not self._bound and not self._ownership.places:
@@ -83,6 +86,25 @@ class BoundAddresses(Component):
             self._placement = _Placement(Rtnetlink(), self._ownership, {}, mark=MARK)
             self._task = asyncio.get_running_loop().create_task(self._follow(Listener()), name=self.name)
         await self._place(self._wanted())
+
+    def _leave_to_vrrp(self, config: Config) -> None:
+        """Two owners of an address would add and remove it in turn."""
+        self._of_vrrp = {
+            (line.address, line.interface or instance.interface)
+            for instance in config.vrrp_instances.values()
+            for line in (*instance.virtual_addresses, *instance.excluded_addresses)
+        }
+        what = "`vip_bind_dev` is ignored, because a vrrp_instance has the address on that interface"
+        remedy = "remove one of the two; with `track_service`, VRRP follows the quorum"
+        self._conflicts.set(
+            Problem("vip_not_bound", what, str(address), remedy=remedy)
+            for service in self._bound
+            for address, device in _places(service)
+            if (address, device) in self._of_vrrp
+        )
+
+    def _own_places(self, service: ServiceState) -> Iterator[tuple[Address, str]]:
+        return (place for place in _places(service) if place not in self._of_vrrp)
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self._bound and any(
@@ -96,7 +118,9 @@ class BoundAddresses(Component):
 
     def addresses(self) -> Iterator[HeldAddress]:
         services, now = self._bound if self.is_active else (), time.time()
-        for address in dict.fromkeys(address for service in services for address, _ in _places(service)):
+        for address in dict.fromkeys(
+            address for service in services for address, _ in self._own_places(service)
+        ):
             if address in self._placed:
                 yield HeldAddress(address, AddressState.SERVING)
             else:
@@ -136,13 +160,13 @@ class BoundAddresses(Component):
             listener.close()
 
     def _wanted(self) -> dict[Address, str]:
-        places = (place for service in self._bound if service.is_up for place in _places(service))
+        places = (place for service in self._bound if service.is_up for place in self._own_places(service))
         return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
 
     async def _place(self, wanted: Mapping[Address, str]) -> None:
         placement = self._placement
         assert placement is not None
-        configured = frozenset(place for service in self._bound for place in _places(service))
+        configured = frozenset(place for service in self._bound for place in self._own_places(service))
 
         def place() -> tuple[list[str], set[Address]]:
             placement.configured = configured

@@ -20,7 +20,7 @@ from lab.setups import (
     rule,
     running,
 )
-from lab.site import outcomes, service
+from lab.site import VIP, outcomes, service
 from lab.visitors import visiting
 
 from keepalive_py.kernel.nft_tracer import Tracer
@@ -44,6 +44,29 @@ def test_the_verdict_on_a_generated_change_is_that_of_the_clients(first):
     results = run_cases("nftables", range(first, first + 5))
     assert [each.text for each in results if not each.is_named] == []
     assert {each.clients_fail for each in results} == {True, False}
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_forwarding_that_may_be_unused_is_a_problem_once_a_packet_is_lost(tmp_path, version):
+    nodes = f"{NO_FORWARDING} net.ipv6.conf.all.forwarding=0; ip address add {VIP[6]} dev eth0 nodad"
+    setup = Setup(
+        config=service("NAT", version),
+        nodes=f"[ $N = 2 ] || {{ {nodes}; }}",
+        program=443,
+        target=VIP[version],
+    )
+    with running(tmp_path, setup) as pair:
+        assert not pair.problems()
+        assert not pair.ask()
+        pair.wait_problem("forwarding_off")
+
+
+def test_vip_bind_dev_leaves_an_address_of_vrrp_alone(tmp_path):
+    config = service("NAT", protocol="protocol TCP\nvip_bind_dev eth0")
+    with running(tmp_path, Setup(config=config)) as pair:
+        pair.wait_problem("vip_not_bound")
+        assert (pair.ask(), pair.masters()) == (True, [pair.node])
+        assert not [line for line in pair.backup.lines() if f"VIP {V} added" in line]
 
 
 def test_the_remedy_for_a_watched_drop_works(tmp_path):
