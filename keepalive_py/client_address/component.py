@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -24,21 +23,23 @@ from keepalive_py.client_address.state import ModuleState, health_of, inspect
 from keepalive_py.client_address.statistics import warnings
 from keepalive_py.client_address.verify import InNamespace, verify
 from keepalive_py.component import Component
-from keepalive_py.config.blocks.toa import SourceKind, Toa, ToaModule
+from keepalive_py.config.blocks.toa import Toa, ToaModule
 from keepalive_py.config.model import Config
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.kernel.namespaces import run_in_new
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.log import LogOnce
 from keepalive_py.system.state_directory import StateDirectory
 
 __all__ = ["ModuleKeeper", "block_of"]
 
 T = TypeVar("T")
-MIN_RETRY_INTERVAL: Final = 10.0  # seconds between two attempts to load, doubled after each failure
-MAX_RETRY_INTERVAL: Final = 3600.0
+PAUSE_FACTOR: Final = (
+    10  # a pause is at least so many times as long as the attempt, in which DKMS may compile
+)
 NOT_VERIFIED: Final = object()
 
 
@@ -92,7 +93,9 @@ class ModuleKeeper(Component):
         self._on_change = on_change
         self._in_namespace = in_namespace
         self._loader = loader or Loader(LoadedByUs(state, boot_id()))
-        self._failures: dict[str, tuple[int, float]] = {}  # their number, and the time of the next attempt
+        self._failures: dict[
+            str, tuple[float, float]
+        ] = {}  # the last pause, and the time of the next attempt
         self._programs: dict[str, ToaModule] = {}  # the settings that they have
         self._verified: dict[str, tuple[object, float]] = {}  # the module that was verified, and when
         self._logged = LogOnce()
@@ -214,17 +217,16 @@ class ModuleKeeper(Component):
         return verified
 
     def _load(self, module: Wanted, state: ModuleState, now: float) -> ModuleState:
-        failures, next_attempt = self._failures.get(module.name, (0, 0.0))
+        pause, next_attempt = self._failures.get(module.name, (0.0, 0.0))
         if now < next_attempt:
             old = self.states.get(module.name)
             return dataclasses.replace(state, error=old.error if old is not None else "")
+        began = time.monotonic()
         try:
             self._loader.load(module.config)
         except ModuleRefused as refused:
-            interval = min(MAX_RETRY_INTERVAL, MIN_RETRY_INTERVAL * 2**failures)
-            source = module.config.module_source
-            if source.kind is not SourceKind.FILE or os.path.exists(source.name):  # else a retry is free
-                self._failures[module.name] = (failures + 1, now + interval)
+            pause = max(next_pause(pause), PAUSE_FACTOR * (time.monotonic() - began))
+            self._failures[module.name] = (pause, now + pause)
             return dataclasses.replace(inspect(module, self._loader.ours), error=str(refused))
         self._failures.pop(module.name, None)
         self._programs[module.name] = module.config

@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
 from keepalive_py.dataplane.drift import Drift, ReportDrift
@@ -29,9 +28,8 @@ from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import DeleteService, Step
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system import log
+from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
-
-FIRST_RETRY_DELAY: Final = 5.0  # s from a refusal to the next reading; doubled while steps are refused
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
 DesiredTable = Callable[[Iterable[int] | None], Iterator[Table]]
@@ -126,19 +124,19 @@ class ReadTimer:
     def __init__(self, read: Callable[[], None], interval: float) -> None:
         self.read = read
         self.interval = interval
-        self._retry_delay = FIRST_RETRY_DELAY
+        self._retry_delay = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         self._schedule(self.interval)
 
     def start_retry(self) -> None:
+        self._retry_delay = next_pause(self._retry_delay)
         self._schedule(self._retry_delay)
-        self._retry_delay = min(self._retry_delay * 2, max(self.interval, FIRST_RETRY_DELAY))
 
     def on_success(self) -> None:
         """Begin with the shortest delay again after the next failure."""
-        self._retry_delay = FIRST_RETRY_DELAY
+        self._retry_delay = 0.0
 
     def cancel(self) -> None:
         if self._timer is not None:
