@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from functools import partial
+from typing import Final
 
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
 from keepalive_py.dataplane.drift import Drift, ReportDrift
@@ -30,6 +31,8 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system import log
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
+
+FIRST_RETRY_DELAY: Final = 5.0  # s from a refusal to the next reading; users' tests with the kit count on it
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
 DesiredTable = Callable[[Iterable[int] | None], Iterator[Table]]
@@ -131,7 +134,7 @@ class ReadTimer:
         self._schedule(self.interval)
 
     def start_retry(self) -> None:
-        self._retry_delay = next_pause(self._retry_delay)
+        self._retry_delay = max(FIRST_RETRY_DELAY, next_pause(self._retry_delay))
         self._schedule(self._retry_delay)
 
     def on_success(self) -> None:

@@ -16,6 +16,7 @@ from daemon_rig import REFUSED, Start, config_of, virtual_server
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
 from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane import MemoryDataplane
+from keepalive_py.dataplane.writer import FIRST_RETRY_DELAY
 from keepalive_py.health.override import Action, Override
 from keepalive_py.net import Endpoint, Family, Protocol, parse_address
 from keepalive_py.notify.notifier import Notifier
@@ -28,7 +29,6 @@ from keepalive_py.plan.steps import (
 )
 from keepalive_py.plan.table import Destination, Service, ServiceKey
 from keepalive_py.system import log_setup
-from keepalive_py.system.conditions import MIN_PAUSE
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 SERVICE = "TCP 10.0.0.1:80"
@@ -182,7 +182,7 @@ async def test_a_refusal_has_the_table_read_again_soon(start: Start) -> None:
     timer = rig.balancer.writer.read_timer._timer
     assert timer is not None
     assert not timer.cancelled()
-    assert timer.when() - asyncio.get_running_loop().time() <= MIN_PAUSE
+    assert timer.when() - asyncio.get_running_loop().time() <= FIRST_RETRY_DELAY
 
 
 async def test_what_the_kernel_refused_is_refused_the_second_time_too(start: Start, tmp_path: Path) -> None:
