@@ -21,6 +21,7 @@ from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.nftables import read_services
+from keepalive_py.sessions.port_usage import AVAILABLE_PORTS
 from keepalive_py.sessions.proc import Services, parse, parse_services
 
 # Below `namespaces.thread_net`.
@@ -32,6 +33,16 @@ BE_LIBERAL, ESTABLISHED_TIMEOUT = (
     for name in ("nf_conntrack_tcp_be_liberal", "nf_conntrack_tcp_timeout_established")
 )
 TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
+PORT_RANGE = tuple(TRACKED.with_name(f"fullnat_lport_{end}") for end in ("min", "max"))
+
+
+def local_ports() -> int:
+    """Return the number of ports of a local address. A kernel with the FULLNAT patches has its own range."""
+    try:
+        first, last = (int(path.read_text()) for path in PORT_RANGE)
+    except FileNotFoundError:
+        return AVAILABLE_PORTS
+    return max(1, last - first + 1)
 
 
 def services() -> Services:

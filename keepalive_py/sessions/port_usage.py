@@ -36,20 +36,21 @@ class AddressUsage:
     sessions: int
     busiest: str
     busiest_sessions: int
+    ports: int = AVAILABLE_PORTS
 
     @property
     def ports_used_ratio(self) -> float:
         """The ports in use for the busiest real server, 0 to 1."""
-        return self.busiest_sessions / AVAILABLE_PORTS
+        return self.busiest_sessions / self.ports
 
 
-def may_be_crowded(services: Services) -> bool:
+def may_be_crowded(services: Services, ports: int = AVAILABLE_PORTS) -> bool:
     """Return whether an address can be near its limit, so that reading all sessions is worth it."""
-    threshold = PORTS_WARNING_RATIO * AVAILABLE_PORTS / 2
+    threshold = PORTS_WARNING_RATIO * ports / 2
     return any(connections >= threshold for connections in services.connections.values())
 
 
-def address_usage(sessions: Iterable[Session]) -> list[AddressUsage]:
+def address_usage(sessions: Iterable[Session], ports: int = AVAILABLE_PORTS) -> list[AddressUsage]:
     """Return the use of every local address that has sessions, the fullest first."""
     servers: dict[bytes, dict[tuple[int, bytes, int], int]] = defaultdict(lambda: defaultdict(int))
     services: dict[bytes, set[tuple[int, bytes, int]]] = defaultdict(set)
@@ -57,14 +58,16 @@ def address_usage(sessions: Iterable[Session]) -> list[AddressUsage]:
         if session.local:
             servers[session.local][session.protocol, session.server, session.server_port] += 1
             services[session.local].add((session.protocol, session.virtual, session.virtual_port))
-    usages = [_usage(local, counts, len(services[local])) for local, counts in servers.items()]
+    usages = [_usage(local, counts, len(services[local]), ports) for local, counts in servers.items()]
     return sorted(usages, key=lambda usage: (-usage.busiest_sessions, usage.address.packed))
 
 
-def _usage(local: bytes, counts: dict[tuple[int, bytes, int], int], services: int) -> AddressUsage:
+def _usage(
+    local: bytes, counts: dict[tuple[int, bytes, int], int], services: int, ports: int
+) -> AddressUsage:
     (protocol, server, port), most = max(counts.items(), key=lambda pair: pair[1])
     busiest = f"{Protocol(protocol).name} {show_end(server, port)}"
-    return AddressUsage(ip_address(local), services, sum(counts.values()), busiest, most)
+    return AddressUsage(ip_address(local), services, sum(counts.values()), busiest, most, ports)
 
 
 def parse_conntrack_failures(text: str) -> dict[str, int]:

@@ -12,7 +12,6 @@ from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.port_usage import (
-    AVAILABLE_PORTS,
     AddressUsage,
     address_usage,
     parse_conntrack_failures,
@@ -47,7 +46,7 @@ def _percent(text: str) -> float:
 def run(args: argparse.Namespace) -> int:
     """Return 2 if an address reaches the threshold."""
     note_dpvs("`dpip addr show -s`")
-    usage = run_in(args.namespace, lambda: address_usage(kernel.read()))
+    usage = run_in(args.namespace, lambda: address_usage(kernel.read(), kernel.local_ports()))
     errors = parse_conntrack_failures(run_in(args.namespace, kernel.conntrack_statistics))
     if args.json:
         print_json(aliases.LOCAL_ADDRESSES.with_former(as_json(usage, errors)))
@@ -68,7 +67,7 @@ def as_json(usage: Sequence[AddressUsage], errors: Mapping[str, int]) -> dict[st
             "sessions": row.sessions,
             "busiest": row.busiest,
             "busiest_sessions": row.busiest_sessions,
-            "ports": AVAILABLE_PORTS,
+            "ports": row.ports,
             "ports_used_ratio": round(row.ports_used_ratio, 4),
         }
         for row in usage

@@ -18,7 +18,6 @@ from keepalive_py.plan.desired import local_addresses
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.port_usage import (
-    AVAILABLE_PORTS,
     CONNTRACK_WARNING_RATIO,
     PORTS_OK_RATIO,
     PORTS_WARNING_RATIO,
@@ -50,7 +49,8 @@ class ConntrackUsage:
 
 def read_usage() -> ConntrackUsage:
     """Blocks. Raises KeepaliveError, OSError."""
-    addresses = address_usage(kernel.read()) if may_be_crowded(kernel.services()) else []
+    ports = kernel.local_ports()
+    addresses = address_usage(kernel.read(), ports) if may_be_crowded(kernel.services(), ports) else []
     return ConntrackUsage(
         tuple(usage for usage in addresses if usage.ports_used_ratio >= PORTS_OK_RATIO),
         *kernel.conntrack_entries(),
@@ -139,7 +139,7 @@ class PortUsageMonitor:
                     "sessions": usage.sessions,
                     "busiest": usage.busiest,
                     "busiest_sessions": usage.busiest_sessions,
-                    "ports": AVAILABLE_PORTS,
+                    "ports": usage.ports,
                     "ports_used_ratio": round(usage.ports_used_ratio, 4),
                 }
                 for usage in self.usage.addresses

@@ -101,3 +101,11 @@ def test_a_host_without_ipvs_is_a_sentence(
     monkeypatch.setattr(kernel, "SERVICES", kernel.Path("/nonexistent/ip_vs"))
     assert ctl.main(["local-addresses"]) == 1
     assert "a kernel with IPVS" in capsys.readouterr().err
+
+
+def test_a_patched_kernel_has_its_own_range_of_ports(tmp_path, monkeypatch):
+    monkeypatch.setattr(kernel, "PORT_RANGE", (tmp_path / "min", tmp_path / "max"))
+    assert kernel.local_ports() == AVAILABLE_PORTS
+    for path, port in zip(kernel.PORT_RANGE, (5000, 65535), strict=True):
+        path.write_text(f"{port}\n")
+    assert address_usage(SESSIONS, kernel.local_ports())[0].ports_used_ratio == 35 / 60536
