@@ -20,6 +20,7 @@ from keepalive_py.problem import Problem, Severity
 # A host has these whatever its virtual addresses are for: SSH, DHCP, RPC, NTP, SNMP, BGP, BFD, node_exporter.
 HOST_PORTS: Final = frozenset((22, 68, 111, 123, 161, 179, 546, 3784, 3785, 4784, 9100))
 FIRST_EPHEMERAL_PORT: Final = 32768
+NO_ROUTE: Final = "this node has no default route to the clients"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +28,8 @@ class Conditions:
     """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
     `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`. `programs`: the
     sockets for which `may_serve_clients` holds. `used_locally`: services of which this node is a client.
-    `unharmed`: the families that have lost no packet since their forwarding is off."""
+    `unharmed`: the families that have lost no packet since their forwarding is off. `unrouted`: those that
+    lack the route of `require_default_route`."""
 
     absent: str = ""
     forwarding_off: frozenset[Family] = frozenset()
@@ -36,6 +38,7 @@ class Conditions:
     has_ipvs: bool = False
     programs: frozenset[Listener] = frozenset()
     used_locally: frozenset[ServiceKey] = frozenset()
+    unrouted: frozenset[Family] = frozenset()
     unharmed: frozenset[Family] = frozenset()
 
 
@@ -107,6 +110,12 @@ def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:
     return Problem("forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", severity)
 
 
+def route_problem(family: Family) -> Problem:
+    version = 6 if family is Family.INET6 else 4
+    remedy = f"ip -{version} route add default via GATEWAY"
+    return Problem("no_route_to_client", NO_ROUTE, f"IPv{version}", "", remedy, Severity.CRITICAL)
+
+
 def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> str:
     """Return why no server of a service can be reached, or "". `cut_off` is the result of `unforwarded`."""
     refused = conditions.refusals.get(service.table_key, {})
@@ -114,6 +123,9 @@ def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server])
         return conditions.absent
     if is_cut_off(service, conditions, cut_off) and len(cut_off) == len(service.servers):
         return f"{dotted(FORWARDING[service.key.family])} is 0"
+    methods = {server.forwarding for server in service.servers}
+    if service.key.family in conditions.unrouted and methods and methods <= set(TRANSLATED):
+        return NO_ROUTE
     if all(server.forwarding is Forwarding.FNAT for server in service.servers) and AddLocalAddress in refused:
         return refused[AddLocalAddress]
     return refused.get(AddService) or refused.get(AddDestination, "")

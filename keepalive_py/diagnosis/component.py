@@ -23,7 +23,7 @@ from keepalive_py.diagnosis.blockers import Conditions, is_shared
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
-from keepalive_py.diagnosis.host import local_programs, unforwarded_packets
+from keepalive_py.diagnosis.host import local_programs, unforwarded_packets, without_default_route
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
@@ -178,10 +178,14 @@ class Diagnosis(Component):
             )
         off = frozenset(lost)
         self._unforwarded = {each: self._unforwarded.get(each, lost[each]) for each in off}
+        unrouted = frozenset[Family]()
+        if self._families and self._config.global_defs.require_default_route:
+            unrouted, _ = await self._in_thread(lambda: without_default_route(self._families))
         refused = self._writer.step_error_log.logged.values()
         conditions = Conditions(
             absent=self._outage or ("there is no dataplane" if self._missing else ""),
             forwarding_off=off,
+            unrouted=unrouted,
             unharmed=frozenset(each for each in off if lost[each] == self._unforwarded[each]),
             used_locally=self._used_locally if off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
@@ -197,6 +201,7 @@ class Diagnosis(Component):
             (problems, fitness), _ = await self._in_thread(
                 lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
             )
+        problems += map(blockers.route_problem, unrouted)
         if self._missing:
             what = "no traffic is balanced"
             remedy = "load the module ip_vs or nf_tables, and restart the daemon"

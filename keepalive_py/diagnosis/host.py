@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import shlex
+from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.dataplane.fullnat.sysctl import SETTINGS, dotted, read_sysctl
 from keepalive_py.diagnosis.blockers import may_serve_clients
+from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import LISTENING, Listener, listeners
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Family
@@ -23,6 +26,11 @@ def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
     """Return the command that sets a value for interfaces. sysctl has a slash for a dot in their names."""
     keys = (f"{dotted(SETTINGS[family])}.{link.replace('.', '/')}.{name}={value}" for link in links)
     return shlex.join(["sysctl", "-w", *keys])
+
+
+def without_default_route(families: Iterable[Family]) -> frozenset[Family]:
+    with contextlib.closing(Host()) as host:
+        return frozenset(each for each in families if host.route(ANY_CLIENT[each]) is None)
 
 
 def local_programs() -> frozenset[Listener]:

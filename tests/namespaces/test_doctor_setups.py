@@ -61,6 +61,18 @@ def test_forwarding_that_may_be_unused_is_a_problem_once_a_packet_is_lost(tmp_pa
         pair.wait_problem("forwarding_off")
 
 
+def test_a_node_without_its_required_default_route_gives_up_the_address(tmp_path):
+    with running(
+        tmp_path, Setup("FNAT", "global_defs {\nrequire_default_route\n}\n" + service("FNAT"))
+    ) as pair:
+        pair.node.ip("route del default")
+        pair.wait_master(pair.partner)
+        assert (pair.ask(), pair.critical_problems()) == (True, ["no_route_to_client"])
+        pair.node.ip("route add default via 10.2.0.254")
+        pair.wait_master(pair.node)
+        assert pair.ask()
+
+
 def test_vip_bind_dev_leaves_an_address_of_vrrp_alone(tmp_path):
     config = service("NAT", protocol="protocol TCP\nvip_bind_dev eth0")
     with running(tmp_path, Setup(config=config)) as pair:

@@ -29,6 +29,13 @@ class SessionSettings:
         since="ours",
         doc="Do without the owned tables that carry connections and lists through `nft flush ruleset`.",
     )
+    require_default_route: bool = keyword(
+        "require_default_route",
+        Flag(),
+        default=False,
+        since="ours",
+        doc="Give up the addresses of NAT and FULLNAT while the node has no default route to the clients.",
+    )
     bypass_input_filter: bool = keyword(
         "bypass_input_filter",
         Flag(),
