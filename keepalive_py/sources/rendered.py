@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
-from keepalive_py.config.language.source import SourceProblem
+from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.tools.render import SourceLines
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
@@ -59,8 +59,12 @@ class Rendered:
     places: list[SourceLine | None] = field(default_factory=list)
     inputs: TemplateInputs | None = None
     warnings: list[Diagnostic] = field(default_factory=list)
-    _files: FileSystem = field(default_factory=FileSystem)
+    _files: Source = field(default_factory=FileSystem)
     _lines: SourceLines = field(default_factory=lambda: SourceLines(FileSystem()))
+
+    def among(self, files: Source) -> Rendered:
+        """Return the same text, whose other paths are those of `files`."""
+        return replace(self, _files=files, _lines=SourceLines(files))
 
     def read(self, path: str) -> bytes | SourceProblem:
         return self.text.encode("utf-8", "surrogateescape") if path == self.main else self._files.read(path)

@@ -130,10 +130,10 @@ def load(
 
 
 def read_recorded(
-    options: Options, capture: ConfigSnapshot | None, known: KnownBlocks | None
+    options: Options, capture: ConfigSnapshot | None, known: KnownBlocks | None, files: Source | None = None
 ) -> tuple[Loaded, ConfigSnapshot]:
     """Load without looking at scripts, and return a snapshot of what was read, too."""
-    source = source_of(options) if capture is None else SnapshotSource(capture)
+    source = (files or source_of(options)) if capture is None else SnapshotSource(capture)
     main = main_of(options, source) if capture is None else capture.main
     extra = options.extra_file if capture is None else capture.extra
     inputs = source.inputs if isinstance(source, Rendered) else capture.inputs if capture else None
