@@ -33,6 +33,8 @@ _HEAD: Final = re.compile(
 )
 
 MAX_TEMPLATES: Final = 1000  # blocks without equals would only need memory
+MAX_MISSES: Final = 16  # blocks in a row without a template; then only one in `SAMPLE` becomes one
+SAMPLE: Final = 61
 
 
 class RepeatedServer(NamedTuple):
@@ -91,6 +93,7 @@ class RepeatedServers:
     def __init__(self, reader: LineReader) -> None:
         self._reader = reader
         self._templates: dict[tuple[str, ...], _Template] = {}
+        self._misses = 0
 
     def take(self, line: LogicalLine, service: Draft) -> list[RepeatedServer]:
         """Return the real servers from `line` on whose other lines are known, and skip their lines. If there
@@ -123,11 +126,15 @@ class RepeatedServers:
             servers.append(RepeatedServer(template.draft, head, f"real_server {text} {port}", where))
             index += 1 + len(template.lines)
         if servers:
+            self._misses = 0
             self._reader.skip_lines(index - line.span.line)
         return servers
 
     def remember(self, draft: Draft, line: LogicalLine, closing: LogicalLine | None) -> None:
         """Note a server that was read without a diagnostic, unless it means something else elsewhere."""
+        self._misses += 1
+        if self._misses > MAX_MISSES and self._misses % SAMPLE:
+            return
         lines = self._reader.lines_around(line)
         if lines is None or closing is None or draft.where is None:
             return
@@ -166,8 +173,10 @@ def _lines_of_block(lines: list[str], start: int) -> list[str]:
     depth = 1
     for end in range(start, len(lines)):
         line = lines[end]
-        if "}" in line or "{" in line:
-            depth += line.count("{") - line.count("}")
+        if "{" in line:
+            depth += line.count("{")
+        if "}" in line:
+            depth -= line.count("}")
             if depth <= 0:
                 return lines[start : end + 1]
     return lines[start:]

@@ -44,6 +44,7 @@ from keepalive_py.net import Endpoint
 __all__ = ["CHECK_DEFAULTS", "INHERITED", "RealServer", "ServerHead"]
 
 MAX_WEIGHT: Final = 2**31 - 1
+NO_BLOCKS: Final[Mapping[str, Any]] = {}
 PORT: Final = Integer(0, 65535)
 
 
@@ -188,7 +189,7 @@ class RealServer:
             endpoint = Endpoint(endpoint.address, service.head.endpoint.port)
         everything = service.parent.values if service.parent else {}
         draft.context = CheckContext(
-            endpoint, everything.get("track_files", {}), everything.get("bfd_instances", {})
+            endpoint, everything.get("track_files", NO_BLOCKS), everything.get("bfd_instances", NO_BLOCKS)
         )
 
     @classmethod

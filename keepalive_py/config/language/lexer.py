@@ -18,9 +18,11 @@ __all__ = [
     "BLANKS",
     "PLAIN",
     "PhysicalLine",
+    "PlainLine",
+    "PlainPart",
     "Text",
     "logical_line",
-    "plain_logical_lines",
+    "plain_parts",
     "split_brace",
     "uncomment",
 ]
@@ -158,20 +160,21 @@ def brace_line(brace: Text, place: PhysicalLine) -> LogicalLine:
     return LogicalLine((Word(brace.text, span),), brace.text, span, brace.text)
 
 
+# A logical line without its place in a file: text, words, brace, first column and end column.
+PlainPart = tuple[str, list[str], str, int, int]
+
+
 class PlainLine(LogicalLine):
     """A line without references. Positions of its words are computed for diagnostics only: they took half the
-    time of reading."""
+    time of reading. Equal lines share `texts`."""
 
     __slots__ = ("keyword", "texts")
     keyword: str
     texts: list[str]
 
-    def __init__(self, raw: str, origin: Origin, number: int, column: int) -> None:
-        self.raw = raw
-        self.span = Span(origin, number, column, column + len(raw))
-        self.brace = raw if raw in ("{", "}") else ""
-        texts = _PLAIN_WORD.findall(raw)
-        self.texts = texts if '"' not in raw else [text.strip('"') for text in texts]
+    def __init__(self, part: PlainPart, origin: Origin, number: int) -> None:
+        self.raw, self.texts, self.brace, column, end_column = part
+        self.span = Span(origin, number, column, end_column)
         self.keyword = self.texts[0]
 
     @property
@@ -187,9 +190,13 @@ class PlainLine(LogicalLine):
         return self.texts[index] if index < len(self.texts) else None
 
 
-def plain_logical_lines(line: str, origin: Origin, number: int) -> list[LogicalLine]:
+def plain_parts(line: str) -> list[PlainPart]:
     """The fast way for a line that `PLAIN` matches: no references."""
-    return [
-        PlainLine(match.group().rstrip(BLANKS), origin, number, match.start() + 1)
-        for match in _PLAIN_PART.finditer(line)
-    ]
+    parts = []
+    for match in _PLAIN_PART.finditer(line):
+        raw, column = match.group().rstrip(BLANKS), match.start() + 1
+        texts = _PLAIN_WORD.findall(raw)
+        if '"' in raw:
+            texts = [text.strip('"') for text in texts]
+        parts.append((raw, texts, raw if raw in ("{", "}") else "", column, column + len(raw)))
+    return parts

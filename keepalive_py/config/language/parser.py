@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from keepalive_py.config.known_blocks import BlockFinder, KnownBlock
 from keepalive_py.config.language.block_lines import BlockLines
@@ -26,9 +26,22 @@ from keepalive_py.config.schema.declarations import (
     run_hook,
 )
 from keepalive_py.config.schema.registry import Grammar, Language
-from keepalive_py.config.schema.value_types import Block, Ignored, Lines
+from keepalive_py.config.schema.value_types import (
+    Block,
+    Choice,
+    Digest,
+    Ignored,
+    Integer,
+    Lines,
+    Seconds,
+    StatusCodes,
+)
 
 __all__ = ["Parser"]
+
+# Their values cannot change and have no position, so equal lines can share one.
+SHARED_KINDS: Final = frozenset({Choice, Digest, Integer, Seconds, StatusCodes})
+MAX_SHARED_VALUES: Final = 512
 
 
 class Parser:
@@ -49,6 +62,7 @@ class Parser:
         self.lines = BlockLines(lines, self.remarks)
         self.finder = finder
         self.servers = servers
+        self._shared: dict[str, tuple[Keyword, Any]] = {}  # by the text of a line without diagnostics
 
     def run(self, top: Draft) -> None:
         """Read all lines into `top`."""
@@ -182,7 +196,18 @@ class Parser:
     def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)
-        value = self._read(line, keyword, draft, keyword.kind)
+        known, value = self._shared.get(line.raw, (None, None))
+        if known is not keyword:
+            problems = self.diagnostics.count
+            value = self._read(line, keyword, draft, keyword.kind)
+            if (
+                type(keyword.kind) in SHARED_KINDS
+                and self.diagnostics.count == problems
+                and not draft.invalid
+            ):
+                if len(self._shared) == MAX_SHARED_VALUES:
+                    self._shared.clear()
+                self._shared[line.raw] = keyword, value
         if value is not UNSET and keyword.check is not None:
             value = self._checked(line, keyword, draft, value)
         if value is not UNSET:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
 
@@ -19,10 +20,12 @@ from keepalive_py.config.language.diagnostics import Diagnostics
 from keepalive_py.config.language.lexer import (
     PLAIN,
     PhysicalLine,
+    PlainLine,
+    PlainPart,
     Text,
     brace_line,
     logical_line,
-    plain_logical_lines,
+    plain_parts,
     split_brace,
 )
 from keepalive_py.config.language.lines import LogicalLine
@@ -81,6 +84,7 @@ class LineReader:
         self.config_id = options.config_id
         self.diagnostics = Diagnostics() if diagnostics is None else diagnostics
         self.include_level = IncludeLevel(IncludeCheck.ALL if options.strict_includes else IncludeCheck.NONE)
+        self._plain_parts = lru_cache(maxsize=512)(_parts_if_plain)  # most lines of a large file recur
         self._stack = stack = ReadingStack()
         self.files = ConfigFiles(source, options.directory, self.include_level, stack, self.diagnostics)
         self._physical_lines = PhysicalLines(stack, self.diagnostics)
@@ -120,13 +124,12 @@ class LineReader:
 
     def _read_file(self, file: OpenFile) -> Iterator[LogicalLine]:
         """Read to the end of the file, or until something stands above it on the stack."""
-        plain, stack, origin = PLAIN.match, self._stack, file.origin
+        plain, stack, origin = self._plain_parts, self._stack, file.origin
         for number, line in filter(itemgetter(1), file.lines):  # without empty lines
-            if len(line) < _MAX_PLAIN_LENGTH and "include" not in line and (match := plain(line)):
-                end = match.end()
-                if end == len(line) or (line[end] in "#!" and "\0" not in line):
-                    yield from plain_logical_lines(line[:end], origin, number)
-                    continue
+            if (parts := plain(line)) is not None:
+                for part in parts:
+                    yield PlainLine(part, origin, number)
+                continue
             file.number = number
             text = self._physical_lines.uncomment(line, file)
             if text is not None:
@@ -184,6 +187,14 @@ class LineReader:
         if kept is not None and parse_definition(kept.text):
             self._physical_lines.continuation()
         return None
+
+
+def _parts_if_plain(line: str) -> list[PlainPart] | None:
+    if len(line) < _MAX_PLAIN_LENGTH and "include" not in line and (match := PLAIN.match(line)):
+        end = match.end()
+        if end == len(line) or (line[end] in "#!" and "\0" not in line):
+            return plain_parts(line[:end])
+    return None
 
 
 def _close_up_backslash(text: Text) -> Text:

@@ -10,9 +10,10 @@ from keepalive_py.config.language.diagnostics import Origin
 from keepalive_py.config.language.lexer import (
     PLAIN,
     PhysicalLine,
+    PlainLine,
     Text,
     logical_line,
-    plain_logical_lines,
+    plain_parts,
     split_brace,
     uncomment,
 )
@@ -136,7 +137,7 @@ def test_the_fast_way_reads_what_the_slow_way_reads(line: str) -> None:
         made, _ = logical_line(before, HERE)
         slow += [made] if made else []
         slow += [logical_line(brace, HERE)[0]] if brace.text else []
-    fast = list(plain_logical_lines(line, HERE.origin, HERE.line))
+    fast = [PlainLine(part, HERE.origin, HERE.line) for part in plain_parts(line)]
 
     assert [(each.words, each.texts, each.raw, each.span, each.brace) for each in fast] == [
         (each.words, each.texts, each.raw, each.span, each.raw if each.raw in ("{", "}") else "")
