@@ -1,12 +1,13 @@
 """What session replication sees of conntrack and of its own rules, for TCP. It stands for ConnectionTable."""
 
 import asyncio
-import math
 from dataclasses import dataclass
+from functools import cached_property
 
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, extract_server_ends
-from keepalive_py.sessions.replication.holdings import CLOSED_STATES, CLOSING_STATES, Timeouts
+from keepalive_py.sessions.replication import holdings, rules
+from keepalive_py.sessions.replication.holdings import CLOSED_STATES, UNKNOWN, Timeouts
 from keepalive_py.sessions.replication.messages import decode_ends, decode_records
 from keepalive_py.sessions.replication.pending import Events
 
@@ -28,6 +29,8 @@ class Entry:
     translation: bytes
     state: int
     expires_at: float
+    stamp: float
+    is_copy: bool = False
     fins: frozenset = frozenset()
     reports_expiry: bool = True
 
@@ -35,29 +38,40 @@ class Entry:
     def record(self):
         return self.translation + bytes([self.state])
 
-    @property
+    @cached_property
     def ends(self):
         return (*extract_ends([self.record]), *extract_server_ends([self.record]))
 
 
 class Conntrack:
-    """`readers` are the callbacks for `packets` and `resets`, which the event loop would call."""
+    """`readers` are the callbacks for `packets` and `resets`, which the event loop would call. The node's
+    clock is `skew` seconds ahead."""
 
     timeouts = TIMEOUTS
 
-    def __init__(self):
-        self.entries, self.readers = {}, {}
+    def __init__(self, skew=0.0):
+        self.entries, self.readers, self.skew = {}, {}, skew
+        self._noted_resets, self._noted_syns = {}, {}
         self.packets, self.resets = (self, "packets"), (self, "resets")
         self.forget_events()
 
     def forget_events(self):
-        self._events, self._unknown, self._resets, self.reopened = Events([], [], [], []), set(), {}, []
+        self._events, self._unknown, self._resets, self.reopened = (
+            Events([], [], [], [], [], []),
+            set(),
+            {},
+            [],
+        )
 
     # ------------------------------------------------------------ packets
 
     def open(self, translation):
         """A handshake has passed, in a new entry or in one that missed the end of its connection."""
-        entry = Entry(translation, ESTABLISHED, now() + TIMEOUTS.tcp[ESTABLISHED])
+        entry = Entry(translation, ESTABLISHED, now() + TIMEOUTS.tcp[ESTABLISHED], self.now())
+        if (left := self.lookup(entry.ends[0])) and left.state not in CLOSED_STATES:
+            entry.stamp = left.stamp
+            self.reopened.append(entry.ends[1])
+            self._noted_syns[entry.ends[1]] = self.now()
         self._insert(entry)
         self._events.opened.append(entry.record)
 
@@ -74,10 +88,12 @@ class Conntrack:
             entry.state = TIME_WAIT if len(entry.fins) == 2 else FIN_WAIT
         elif flag == "RST":
             entry.state = CLOSE
+            if not is_answer:
+                self._noted_resets[entry.ends[1]] = self.now()
         if flag and (is_answer or flag == "RST"):
             (self._events.closed if is_answer else self._events.abandoned).append(entry.ends[1])
             entry.reports_expiry = False
-        entry.expires_at = now() + TIMEOUTS.tcp[entry.state]
+        entry.expires_at, entry.is_copy = now() + TIMEOUTS.tcp[entry.state], False
         return entry.translation
 
     def lookup(self, ends):
@@ -87,10 +103,10 @@ class Conntrack:
 
     def destroy(self, entry):
         self._remove(entry)
-        if entry.reports_expiry:
-            (self._events.lost if entry.state == ESTABLISHED else self._events.abandoned).append(
-                entry.ends[1]
-            )
+        if entry.reports_expiry and entry.state == ESTABLISHED:
+            self._events.lost.append(entry.ends[1])
+        elif entry.reports_expiry:
+            self._events.expired.append((TIMEOUTS.tcp[entry.state], [entry.ends[1]]))
 
     def all(self):
         return [
@@ -106,11 +122,14 @@ class Conntrack:
 
     # ------------------------------------------------------------ ConnectionTable
 
+    def now(self):
+        return now() + self.skew
+
     def end_reports(self):
         """The model holds no report back."""
 
     async def read_events(self, virtual):
-        events, self._events = self._events, Events([], [], [], [])
+        events, self._events = self._events, Events([], [], [], [], [], [])
         return events, False
 
     def read_packets(self):
@@ -125,42 +144,47 @@ class Conntrack:
         resets, self._resets = self._resets, {}
         return resets
 
-    def read_doubted_resets(self):
-        return ()  # this model accepts every reset
+    def read_noted(self, sets):
+        noted = self._noted_resets if sets is rules.RESETS else self._noted_syns
+        return [(ends, at) for ends, at in noted.items() if at > self.now() - rules.RESET_TIME]
 
     async def read_all(self):
-        entries = _with_time_left(entry for entry in self.all() if entry.state == ESTABLISHED)
-        used = [record for record, left in entries.items() if TIMEOUTS.is_used(record, left)]
-        yield used, [record for record in entries if record not in used]
-
-    async def read_closed(self, virtual, limit):
-        return {
-            entry.record: TIMEOUTS.idle_time(entry.record, int(entry.expires_at - now()))
-            if entry.state in CLOSED_STATES or True in entry.fins
-            else math.inf
-            for entry in self.all()
-            if entry.state in CLOSING_STATES
-        }
+        yield self._describe(entry for entry in self.all() if entry.state == ESTABLISHED)
 
     def find(self, size, ends):
-        return _with_time_left(filter(None, map(self.lookup, decode_ends(size, ends))))
+        return self._describe(filter(None, map(self.lookup, decode_ends(size, ends))))
 
-    def create(self, size, records):
-        offered, taken = decode_records(size, records), []
-        for record in offered:
-            entry = Entry(record[:-1], record[-1], now() + TIMEOUTS.copy)
+    def _describe(self, entries):
+        return {
+            entry.record: holdings.Entry(
+                entry.stamp,
+                entry.is_copy,
+                UNKNOWN
+                if entry.is_copy
+                else self.now() - TIMEOUTS.idle_time(entry.record, int(entry.expires_at - now())),
+                entry.state in CLOSED_STATES or True in entry.fins,
+            )
+            for entry in entries
+        }
+
+    def create(self, size, records, stamps):
+        taken = []
+        for record, stamp in zip(decode_records(size, records), stamps, strict=True):
+            entry = Entry(record[:-1], record[-1], now() + TIMEOUTS.copy, stamp, is_copy=True)
             taken.append(record) if any(map(self.lookup, entry.ends)) else self._insert(entry)
         return taken, []
 
-    def prolong(self, size, records):
-        for entry in map(self.lookup, extract_ends(decode_records(size, records))):
-            entry.expires_at = now() + TIMEOUTS.copy
+    def prolong(self, size, records, stamps):
+        for ends, stamp in zip(extract_ends(decode_records(size, records)), stamps, strict=True):
+            if entry := self.lookup(ends):
+                entry.expires_at, entry.stamp = now() + TIMEOUTS.copy, stamp
+
+    def restamp(self, stamped):
+        for ends, stamp in zip(extract_ends(stamped), stamped.values(), strict=True):
+            if entry := self.lookup(ends):
+                entry.stamp = stamp
 
     def delete(self, size, ends):
         for each in decode_ends(size, ends):
             if entry := self.lookup(each):
                 self._remove(entry)
-
-
-def _with_time_left(entries):
-    return {entry.record: int(entry.expires_at - now()) for entry in entries}

@@ -4,20 +4,25 @@
 
 A history has clients whose ports recur, and one disturbance at a time. These laws must hold:
 
-- A connection goes on, unless it moved before it was MAX_YOUTH old, or is silent until its copies expire.
+- A connection goes on.
 - A port can be used again MIN_REST after its connection has ended.
-- After FORGET_TIME no node has it as open, unless the only node that saw its end is out of reach.
-- A node that says that its connections are copied has each on another node.
+- After FORGET_TIME no node has it as open.
+- Each node says that its connections are copied, and each is on another node.
+
+An `Excuse` waives one law for one connection. The seed fixes the whole history.
 """
 
 import asyncio
 import contextlib
+import enum
+import heapq
 import itertools
 import math
 import random
-import selectors
 import sys
+from collections import Counter
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from unittest import mock
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
@@ -26,10 +31,9 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     decode_flow,
     extract_server_ends,
 )
-from keepalive_py.sessions.replication import peer, replicator
+from keepalive_py.sessions.replication import peer, replicator, server
 from keepalive_py.sessions.replication.messages import Settings
-from keepalive_py.sessions.replication.pending import LINGER_TIME
-from lab.conntrack_model import CLOSE, ESTABLISHED, TIME_WAIT, TIMEOUTS, Conntrack, now
+from lab.conntrack_model import CLOSE, ESTABLISHED, TIME_WAIT, Conntrack, now
 
 CLIENT, VIP = bytes((198, 51, 100, 7)), bytes((192, 0, 2, 10))
 CLIENTS, DISTURBANCES = 24, 8
@@ -42,19 +46,52 @@ RETRANSMISSIONS = (
     1.6,
 )  # s; then a packet passes, and its sender gets a reset
 SETTLE_TIME = 8.0  # s after a disturbance
+REPORT_TIME = 0.25  # s until the members know of an end
+
+
+class Excuse(enum.Enum):
+    """The limits that docs/replication.md names. The first expires at MAX_YOUTH, and the second with a packet
+    after FORGET_TIME. The others expire when a lasting connection takes the port, or with the entry."""
+
+    MOVED_YOUNG = "lost: it moved before it was copied"
+    FAILED_YOUNG = "lost: its node failed before it was copied"
+    NO_END = "left: it was lost, and has no end"
+    WITNESS_DIED = "left: the only node that saw its end died at once"
+    RESET_UNKNOWN = "left: its reset met a node that could not fetch it"
 
 
 class Violation(AssertionError):
     pass
 
 
-class Loop(asyncio.SelectorEventLoop):
-    """Its time passes only while nothing is to be done."""
+class Call(list):
+    """Time, number, callback, arguments and context. A list compares faster than the handles of asyncio."""
+
+    def cancel(self):
+        self[2] = None
+
+
+class Loop(asyncio.BaseEventLoop):
+    """Its time passes only while nothing is to be done. Calls for the same time keep their order."""
 
     def __init__(self):
-        self.now, selector = 1000.0, selectors.SelectSelector()
-        selector.select = lambda timeout: setattr(self, "now", self.now + timeout) or []
-        super().__init__(selector)
+        super().__init__()
+        self.now, self._calls, self._numbers = 1000.0, [], itertools.count()
+
+    def call_at(self, when, callback, *args, context=None):
+        heapq.heappush(self._calls, call := Call((when, next(self._numbers), callback, args, context)))
+        return call
+
+    def call_later(self, delay, callback, *args, context=None):
+        return self.call_at(self.now + delay, callback, *args, context=context)
+
+    def call_soon(self, callback, *args, context=None):
+        return self.call_at(self.now, callback, *args, context=context)
+
+    def _run_once(self):
+        self.now, _, callback, args, context = heapq.heappop(self._calls)
+        if callback:
+            callback(*args) if context is None else context.run(callback, *args)
 
     def time(self):
         return self.now
@@ -84,6 +121,7 @@ class Stream:
         self._is_closed = True
 
     def _send(self, data):
+        self.world.counts["bytes"] += len(data or b"")
         if self.world.cut_off in self.ends:
             self._is_closed = True  # nothing after a gap may arrive
         if data != b"" and not self._is_closed:
@@ -113,18 +151,21 @@ class Connection:
     began: float
     translation: bytes = field(default=b"", repr=False)
     ended: float = 0.0
-    may_be_lost: bool = False
-    may_be_left: bool = False
-    pause: float = 0.0  # at most, between its packets
+    home: str = ""  # the node of its handshake
+    witness: str = ""  # the node that saw its end
+    closed_at: float = 0.0  # when it did
+    is_closing: bool = False
+    may_be_lost: Excuse | None = None
+    may_be_left: Excuse | None = None
 
 
 class Node:
-    def __init__(self, number, members):
+    def __init__(self, number, members, skew):
         self.address, self.local = members[number], bytes((10, 200, number, 1))
         self.settings = Settings(
             self.address, members, 0, "", "", "", ((VIP, 6, 80),), (self.local,), (), 0.25, b""
         )
-        self.kernel, self.replicator = Conntrack(), None
+        self.kernel, self.replicator = Conntrack(skew), None
         self.takes_clients = self.takes_answers = True
 
     async def start(self):
@@ -141,15 +182,18 @@ class World:
     def __init__(self, seed):
         self.chance, self.delays = random.Random(seed), random.Random(seed)
         members = tuple(f"10.3.0.{number + 1}" for number in range(self.chance.choice((2, 3, 3, 4))))
-        self.nodes = [Node(number, members) for number in range(len(members))]
+        self.nodes = [Node(number, members, self.chance.uniform(-900, 900)) for number in range(len(members))]
         self.listeners, self.connections, self.tasks = {}, {}, []
-        self.cut_off, self.salt, self.story, self.calm_since, self.died_at = "", 0, [], 0.0, 0.0
+        self.cut_off, self.salt, self.story = "", 0, []
+        self.users, self.counts = {}, Counter()  # the last connection of each translation
+        self.lasted = {}  # by port: the begin of the last connection that all members were told of
+        self.calm_since = 0.0
 
     # ------------------------------------------------------------ the network
 
     async def start_server(self, serve, address, port, ssl):
         self.listeners[address] = serve
-        return mock.NonCallableMock(close=lambda: self.listeners.pop(address))
+        return SimpleNamespace(close=lambda: self.listeners.pop(address))
 
     async def open_connection(self, address, port, ssl, local_addr):
         if self.cut_off in (address, local_addr[0]):
@@ -174,7 +218,15 @@ class World:
 
     def send_resets(self, resets):
         for ends, _ in resets:
-            self.node_of(ends).kernel.forward(ends, "RST")
+            self.forward(ends, "RST")
+
+    def forward(self, ends, flag):
+        node = self.node_of(ends)
+        translation = node.kernel.forward(ends, flag)
+        if translation and (flag == "RST" or (flag and not translation.startswith(ends))):
+            connection = self.users[translation]
+            connection.witness, connection.closed_at = node.address, now()
+        return translation
 
     # ------------------------------------------------------------ clients
 
@@ -182,40 +234,60 @@ class World:
         chance, ends = random.Random(self.chance.random()), ENDS_RECORDS[4].pack(6, CLIENT, port, VIP, 80)
         while True:
             await asyncio.sleep(MIN_REST + chance.expovariate(chance.choice((3, 1, 0.1))))
-            before, connection = self.connections.get(port), Connection(port, now())
-            connection.may_be_lost = connection.may_be_left = bool(before and before.may_be_left)
-            self.connections[port] = connection
+            connection = self.connections[port] = Connection(port, now())
+            self.counts["connections"] += 1
             try:
                 await self.converse(connection, ends, chance)
             except Violation:
                 if not connection.may_be_lost:
                     raise
-                connection.may_be_left = True
+                self.counts[connection.may_be_lost.value] += 1
+                connection.may_be_left = Excuse.NO_END
             connection.ended = now()
 
     async def converse(self, connection, ends, chance):
-        for delay in (1, 2, 4, 0):  # a member that returns spreads old entries for some seconds
+        for delay in (1, 2, 4, 0):
             if answers := self.shake_hands(connection, ends, chance):
                 break
             await asyncio.sleep(delay)
         else:
             raise Violation(f"a leftover on {self.node_of(ends).address} blocks {connection}")
-        pause = connection.pause = chance.choice((0.1, 0.3, 2, 10, 60))
+        pause = chance.choice((0.1, 0.3, 2, 10, 60))
         for _ in range(chance.choice((0, 1, 3, 10))):
             await asyncio.sleep(chance.uniform(0, pause))
             await self.send(connection, ends)
             await self.send(connection, answers)
         await asyncio.sleep(chance.uniform(0, pause))
-        if self.calm_since < connection.began < now() - MAX_YOUTH:  # all nodes have cleared its port
-            connection.may_be_left = False
+        if self.calm_since < connection.began < now() - MAX_YOUTH:
+            self.lasted[connection.port] = connection.began
         first, second = chance.sample((ends, answers), 2)
+        connection.is_closing = True
         if chance.random() < 0.3:
-            kernel = self.node_of(first).kernel
-            if not kernel.forward(first, "RST") and not all(node.replicator for node in self.nodes):
-                connection.may_be_left = True  # nobody can ask, and the other side stays open, too
+            await self.reset(connection, first)
         else:
             await self.send(connection, first, "FIN")
             await self.send(connection, second, "FIN")
+
+    async def reset(self, connection, ends):
+        """Nobody repeats a reset, so the other side stays open if it does not pass."""
+        node = self.node_of(ends)
+        is_young = self.has_moved_young(connection, ends)
+        if self.forward(ends, "RST") == connection.translation:
+            return
+        could_fetch = self.can_fetch(node, connection)
+        await asyncio.sleep(0.05)
+        if not connection.witness and (is_young or not could_fetch or not self.can_fetch(node, connection)):
+            connection.may_be_left = Excuse.RESET_UNKNOWN
+
+    def can_fetch(self, node, connection):
+        if not node.replicator or node.address == self.cut_off:
+            return False
+        members = node.replicator.status().peers
+        running = {each.address for each in self.nodes if each.replicator and each is not node}
+        return any(members[each].is_connected for each in self.holders(connection) & running - {self.cut_off})
+
+    def has_moved_young(self, connection, ends):
+        return connection.began > now() - MAX_YOUTH and self.node_of(ends).address != connection.home
 
     def shake_hands(self, connection, ends, chance):
         """Return the ends of the answers; None if they go elsewhere, or the entry is another node's."""
@@ -233,22 +305,29 @@ class World:
             node.kernel.reopened.append(answers)
             return None
         connection.translation, connection.began = record[:-1], now()
+        connection.home, self.users[connection.translation] = node.address, connection
         node.kernel.open(connection.translation)
         return answers
 
     async def send(self, connection, ends, flag=""):
+        is_young = self.has_moved_young(connection, ends)
         for delay in RETRANSMISSIONS:
-            if translation := self.node_of(ends).kernel.forward(ends, flag):
+            if translation := self.forward(ends, flag):
                 break
             await asyncio.sleep(delay)
         if translation != connection.translation:
+            if translation and is_young:  # it has met the last use of its port
+                connection.may_be_lost = Excuse.MOVED_YOUNG
             how = "sends it astray" if translation else "does not find it"
             raise Violation(f"{connection} is lost: {self.node_of(ends).address} {how}")
+        if now() > connection.began + FORGET_TIME:  # no entry of the port's last use has carried it
+            connection.may_be_lost = None
 
     # ------------------------------------------------------------ disturbances
 
     async def pause(self):
-        await asyncio.sleep(self.chance.choice((0.1, 1, 5, 20, 100)) * self.chance.uniform(0.5, 1))
+        (longest,) = self.chance.choices((0.1, 1, 5, 20, 100), weights=(6, 6, 6, 2, 1))
+        await asyncio.sleep(longest * self.chance.uniform(0.5, 1))
 
     async def change_the_hash(self, node):
         self.salt += 1
@@ -268,8 +347,12 @@ class World:
         """The kernel goes on."""
         await node.stop()
         await asyncio.sleep(self.chance.uniform(0.1, 1))
-        self.note_loss_of_events(1.5)
         await node.start()
+
+    async def kill_the_daemon(self, node):
+        """It sends nothing that it has held back."""
+        with mock.patch.object(node.replicator._sender, "_peers", ()):
+            await self.restart_the_daemon(node)
 
     async def lose_the_way_to_the_others(self, node):
         self.fall_silent(node)
@@ -280,29 +363,24 @@ class World:
 
     async def die(self, node):
         self.fall_silent(node)
+        for each in self.connections.values():
+            if each.witness == node.address and each.closed_at > now() - REPORT_TIME:
+                each.may_be_left = Excuse.WITNESS_DIED
         await node.stop()
         await self.pause()
-        self.cut_off, node.kernel = "", Conntrack()
+        self.cut_off, node.kernel = "", Conntrack(-now())
         await node.start()
         await self.come_back(node)
 
     def fall_silent(self, node):
-        """Nobody renews the copies of a dead node's connection before its next packet."""
         for each in self.connections.values():
-            each.may_be_lost |= each.began < self.died_at and each.pause > TIMEOUTS.copy / 3
-        self.cut_off, self.died_at = node.address, now()
-        self.note_loss_of_events(LINGER_TIME + MAX_YOUTH)
+            if each.home == node.address and each.began > now() - MAX_YOUTH:
+                each.may_be_lost = Excuse.FAILED_YOUNG
+        self.cut_off = node.address
         self.move(node, clients=False, answers=False)
 
     def move(self, node, *, clients, answers=True):
-        """A young connection may be unknown, or meet a leftover of its port."""
         node.takes_clients, node.takes_answers = clients, answers
-        for connection in self.connections.values():
-            connection.may_be_lost |= connection.began > now() - MAX_YOUTH
-
-    def note_loss_of_events(self, seconds):
-        for connection in self.connections.values():
-            connection.may_be_left |= max(connection.ended, connection.began) > now() - seconds
 
     async def come_back(self, node):
         """As a daemon waits for the members and for its checks, and then announces the local routes first."""
@@ -322,34 +400,40 @@ class World:
         }
 
     def check(self):
-        if not all(node.replicator.status().is_copied for node in self.nodes):
-            if not any(each.may_be_left or each.may_be_lost for each in self.connections.values()):
-                raise Violation("a node never says that its connections are copied")
-            return
-        for connection in self.connections.values():
-            holders = self.holders(connection)
-            if connection.may_be_left or connection.may_be_lost or not connection.translation:
+        for node in self.nodes:
+            for entry in node.kernel.all():
+                if entry.state == ESTABLISHED:
+                    self.check_entry(node, self.users[entry.translation])
+        for node in self.nodes:
+            if not node.replicator.status().is_copied:
+                raise Violation(f"{node.address} never says that its connections are copied")
+        for connection in filter(self.is_lasting, self.connections.values()):
+            if len(holders := self.holders(connection)) >= 2:
                 continue
-            if 0 < connection.ended < now() - FORGET_TIME and holders:
-                raise Violation(f"{connection} has ended, and is open on {sorted(holders)}")
-            is_closing = any(
-                (entry := node.kernel.lookup(connection.translation[:13])) and entry.fins
-                for node in self.nodes
-            )
-            if (
-                not connection.ended
-                and not is_closing
-                and connection.began < now() - MAX_YOUTH
-                and len(holders) < 2
-            ):
+            if not connection.may_be_lost:
                 raise Violation(f"all nodes say that they may stop, but {connection} is only on {holders}")
+            self.counts[connection.may_be_lost.value] += 1
+
+    def is_lasting(self, connection):
+        is_open = connection.translation and not connection.is_closing and not connection.ended
+        return is_open and connection.began < now() - MAX_YOUTH
+
+    def check_entry(self, node, connection):
+        self.counts["entries inspected"] += 1
+        current = self.connections[connection.port]
+        if current is not connection and self.is_lasting(current) and self.holders(current):
+            raise Violation(f"{node.address} would send {current} the way of {connection}")
+        if 0 < connection.ended < now() - FORGET_TIME:
+            if not connection.may_be_left or self.lasted.get(connection.port, 0) > connection.began:
+                raise Violation(f"{connection} has ended, and is open on {node.address}")
+            self.counts[connection.may_be_left.value] += 1
 
     async def disturb(self):
         await asyncio.sleep(SETTLE_TIME)
         kinds = (self.change_the_hash, self.drain, self.withdraw, self.restart_the_daemon, self.die)
         for _ in range(DISTURBANCES):
             kind, node = (
-                self.chance.choice((*kinds, self.lose_the_way_to_the_others)),
+                self.chance.choice((*kinds, self.kill_the_daemon, self.lose_the_way_to_the_others)),
                 self.chance.choice(self.nodes),
             )
             self.story.append(f"{now():.2f} {kind.__name__} {node.address}")
@@ -365,21 +449,25 @@ class World:
             await node.start()
         await asyncio.sleep(1)
         tasks = [self.disturb(), *(self.client(port) for port in range(2000, 2000 + CLIENTS))]
-        done, _ = await asyncio.wait(map(asyncio.create_task, tasks), return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
+        tasks = list(map(asyncio.create_task, tasks))
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in filter(asyncio.Task.done, tasks):
             task.result()
 
 
 def simulate(seed, history=World.run):
-    """Raise Violation."""
-    world, log = World(seed), mock.NonCallableMock(guard=lambda what: contextlib.nullcontext())
+    """Return the world at its end. Raise Violation."""
+    world, quiet = World(seed), lambda *_, **__: None
+    log = SimpleNamespace(guard=contextlib.nullcontext, info=quiet, condition=quiet)
+    error = world.chance.choice((0, 0, 3600, -5))  # of a member's time of day
     with (
         mock.patch.multiple(asyncio, open_connection=world.open_connection, start_server=world.start_server),
         mock.patch.multiple(
             replicator, create_contexts=lambda _: (None, None), send_resets=world.send_resets
         ),
-        mock.patch.multiple(replicator, log=log, MAX_COUNT_DUTY_CYCLE=1e9),
-        mock.patch.object(peer, "log", log),
+        mock.patch.multiple(replicator, log=log, MAX_COMPARE_DUTY_CYCLE=1e9),
+        mock.patch.multiple(peer, log=log, time=SimpleNamespace(time=now)),
+        mock.patch.object(server, "time", SimpleNamespace(time=lambda: now() + error)),
         asyncio.Runner(loop_factory=Loop) as runner,
     ):
         try:
@@ -387,16 +475,23 @@ def simulate(seed, history=World.run):
         except Violation as violation:
             story, time = "; ".join(world.story), runner.get_loop().time()
             raise Violation(f"seed {seed}, at {time:.2f}: {violation}\nafter {story}") from None
+    return world
+
+
+def describe(counts):
+    names = ("connections", "entries inspected", *(excuse.value for excuse in Excuse))
+    return "\n".join(f"{counts[name]:9} {name}" for name in names)
 
 
 if __name__ == "__main__":
     count, first = (*map(int, sys.argv[1:]), 0)[:2]
-    failures = 0
+    failures, counts = 0, Counter()
     for each in range(first, first + count):
         try:
-            simulate(each)
+            counts += simulate(each).counts
         except Violation as error:
             failures += 1
             print(error, flush=True)
+    print(describe(counts))
     print(f"{failures} of {count} histories violate a law")
     sys.exit(bool(failures))

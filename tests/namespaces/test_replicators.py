@@ -35,6 +35,9 @@ from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.sessions.kernel import tracked
 from keepalive_py.sessions.replication import peer, replicator, rules, server, table, worker
+from keepalive_py.sessions.replication.heartbeat import Heartbeat
+from keepalive_py.sessions.replication.holdings import UNKNOWN
+from keepalive_py.sessions.replication.journal import Journal
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
     Settings,
@@ -42,7 +45,7 @@ from keepalive_py.sessions.replication.messages import (
     decode_records,
     join_records,
 )
-from keepalive_py.sessions.replication.pending import LINGER_TIME, MissedEnds
+from keepalive_py.sessions.replication.pending import LINGER_TIME
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system.tasks import cancel_and_wait
@@ -65,6 +68,8 @@ def records(count: int, state: str = "ESTABLISHED", server_port: int = 80) -> by
 
 
 class Node:
+    stamp = time.monotonic() - 100
+
     def __init__(self, address: str, certificate: Path, key: Path) -> None:
         services = ((VIP, int(Protocol.TCP), 80),)
         self.settings = Settings(
@@ -74,14 +79,19 @@ class Node:
         with contextlib.closing(NamedTable(rules.NAME, str(self.namespace.path))) as kernel:
             kernel.keep(rules.table(self.settings))
         self.namespace.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)
+        self.namespace.sysctl("net.netfilter.nf_conntrack_timestamp", 1)
         self.table = self.namespace.call(ConnectionTable)
 
-    def start(self, missed=None) -> None:
-        self.replicator = self.namespace.call(Replicator, self.settings, self.table, missed)
+    def start(self, journal=None) -> None:
+        self.replicator = self.namespace.call(Replicator, self.settings, self.table, journal)
         self.namespace.run(self.replicator.start())
 
-    def add(self, entries: bytes) -> None:
-        self.namespace.call(self.table.create, 4, entries)
+    def add(self, entries: bytes, stamp=None) -> None:
+        stamps = [stamp or self.stamp] * len(decode_records(4, entries))
+        self.namespace.call(self.table.create, 4, entries, stamps)
+
+    def entries(self):
+        return self.namespace.run(anext(self.table.read_all()))
 
     def cause_events(self, entries: list[bytes]) -> None:
         """Create, update and delete entries as another program would."""
@@ -139,8 +149,8 @@ def test_attempts_to_reach_a_dead_member_copy_nothing(pair: Pair, monkeypatch: p
 
 
 def test_the_number_of_copies_follows_the_table(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replicator, "MIN_COUNT_INTERVAL", 0.1)
-    monkeypatch.setattr(replicator, "MAX_COUNT_DUTY_CYCLE", 0.1)
+    monkeypatch.setattr(replicator, "MIN_COMPARE_INTERVAL", 0.1)
+    monkeypatch.setattr(replicator, "MAX_COMPARE_DUTY_CYCLE", 0.1)
     connect(pair)
     pair[0].add(records(7))
     equal(lambda: pair[0].status().copies_held, 7, within=TIMEOUT, what="copies")
@@ -149,8 +159,8 @@ def test_the_number_of_copies_follows_the_table(pair: Pair, monkeypatch: pytest.
 def test_a_node_may_not_stop_while_its_buddy_refuses_copies(pair: Pair) -> None:
     first, second = pair
     rivals = records(3, server_port=81)  # the same clients
-    first.add(records(10))
-    second.add(rivals)
+    first.add(records(10), UNKNOWN)  # as from an earlier release
+    second.add(rivals, UNKNOWN)
     for node in pair:
         node.start()
     eventually(lambda: second.count("refused") >= 6, within=TIMEOUT, what="a second attempt")
@@ -168,7 +178,7 @@ def test_other_tasks_run_while_closed_connections_are_read(pair: Pair) -> None:
     async def read() -> bool:
         has_run = asyncio.Event()
         asyncio.get_running_loop().call_soon(has_run.set)
-        assert [batch async for batch in node.table.read_all()] == [([], [])]
+        assert [batch async for batch in node.table.read_all()] == [{}]
         return has_run.is_set()
 
     assert node.namespace.run(read())
@@ -217,8 +227,11 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
 
     ours = encode(VIP)
     node.cause_events(ours + encode(socket.inet_aton("198.51.100.1")))
-    (opened, _, ended, dropped, deleted), lost = node.namespace.run(node.table.read_events({VIP, VIP * 4}))
+    (opened, _, ended, dropped, deleted, expired), lost = node.namespace.run(
+        node.table.read_events({VIP, VIP * 4})
+    )
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
+    ended += [each for _, ends in expired for each in ends]
     assert sorted(ended) == sorted(extract_server_ends(each for each in ours if each[-1] != established))
     assert sorted(deleted) == sorted(extract_server_ends(each for each in ours if each[-1] == established))
     assert not dropped
@@ -294,7 +307,7 @@ def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pai
     second.add(ended + closing + lasting)
     closed = closing[:-1] + bytes([TCP_STATES.index("TIME_WAIT")])  # while no replicator ran
     with contextlib.closing(first.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
-        other.send(changes.create(closed, 4, 100, 1))
+        other.send(changes.create(closed, 4, 100, 1, [first.stamp]))
     first.start()
     first.cause_events([each[:-1] + bytes([TCP_STATES.index("CLOSE")]) for each in (ended, reused)])
     equal(lambda: first.count("ended"), 2, within=TIMEOUT, what="ends")
@@ -356,13 +369,12 @@ def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pa
     assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]
 
 
-@pytest.mark.parametrize("rival_time", [250, 800], ids=["used there", "a copy there"])
-def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair, rival_time):
+def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair):
     flows = [Flow(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, port) for port in (80, 81)]
     ours, rival = (RECORDS[4].pack(*flow, 0) for flow in flows)
-    for node, record, seconds in zip(pair, (ours, rival), (300, rival_time), strict=True):
+    for node, record, age in zip(pair, (ours, rival), (1, 9), strict=True):
         with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
-            kernel.send(changes.create(record, 4, seconds, 1))
+            kernel.send(changes.create(record, 4, 300, 1, [time.monotonic() - age]))
     pair[0].start()
     time.sleep(replicator.RETRY_INTERVAL / 2)
     pair[1].start()
@@ -372,7 +384,7 @@ def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair, rival_t
         return first == second and first
 
     agreed = eventually(held_by_both, within=TIMEOUT, what="one translation")
-    assert agreed == [ours] or (agreed, rival_time) == ([rival], 250)
+    assert agreed == [ours]
     eventually(lambda: all(node.status().is_copied for node in pair), within=TIMEOUT, what="the copies")
 
 
@@ -395,10 +407,11 @@ def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first
     """A node that forwards one direction sees only one FIN. Its next daemon has to find that end."""
     node = pair[0]
     with connection(node) as (client, server):
+        (ends,) = extract_ends(node.entries())
         (server if first == "server" else client).shutdown(socket.SHUT_WR)
         assert (client if first == "server" else server).recv(1) == b""
-        (age,) = node.namespace.run(node.table.read_closed({VIP}, 10)).values()
-    assert (age < TIMEOUT) == (first == "server")
+        (entry,) = node.namespace.call(node.table.find, 4, ends).values()
+    assert entry.has_ended == (first == "server")
 
 
 @pytest.mark.parametrize("begins_as", ["connection", "copy"])
@@ -408,7 +421,8 @@ def test_a_download_whose_client_is_slow_is_no_copy(pair, begins_as):
 
     async def read():
         """Return the entries in use, the copies, and the sessions that commands show."""
-        ((used, copies),) = [each async for each in node.table.read_all()]
+        (entries,) = [each async for each in node.table.read_all()]
+        used, copies = ([r for r in entries if entries[r].is_copy == kind] for kind in (False, True))
         return used, copies, len(list(tracked(Family.INET)))
 
     with connection(node) as (_, server):
@@ -424,25 +438,25 @@ def test_a_download_whose_client_is_slow_is_no_copy(pair, begins_as):
             while server.send(bytes(65536)):
                 pass
         eventually(
-            lambda: 200 < node.namespace.call(node.table.find, 4, ends)[record] <= 300,
+            lambda: 200 < int(node.namespace.output(["conntrack", "-L", "--dst-nat"]).split()[2]) <= 300,
             within=TIMEOUT,
             what="the short timeout",
         )
         assert node.namespace.run(read()) == ([record], [], 1)
 
 
-def test_a_busy_connection_replaces_a_leftover_of_its_port_on_the_buddy(pair):
+def test_a_silent_connection_replaces_a_leftover_of_its_port_on_the_buddy(pair):
     """It began while this node had no replicator, so no member was told."""
     node, buddy = pair
-    with connection(node) as (client, _):
-        (record,), _ = node.namespace.run(anext(node.table.read_all()))
+    with connection(node):
+        (record,) = node.entries()
         (ends,) = extract_ends([record])
         buddy.add(RECORDS[4].pack(*decode_flow(record)._replace(server_port=81), record[-1]))
         node.namespace.run(node.table.read_events({VIP}))
         node.start()
         buddy.start()
         equal(
-            lambda: client.send(b"?") and list(buddy.namespace.call(buddy.table.find, 4, ends)),
+            lambda: list(buddy.namespace.call(buddy.table.find, 4, ends)),
             [record],
             within=TIMEOUT,
             what="the copy",
@@ -522,17 +536,19 @@ def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pau
         kernel.send(changes.create(records(1), 4, other.table.timeouts.tcp[records(1)[-1]], 1))  # used there
     send(outside, 1024, 1000, ACK)
     send(outside, 1024, 1000, ACK, as_server=True)
-    missed = MissedEnds()
-    node.start(missed)
+    journal = Journal()
+    node.start(journal)
     send(outside, 1024, 1100, RST)
     with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
         kernel.send(changes.prolong(records(1), 4, node.table.timeouts.tcp[TCP_STATES.index("CLOSE")], 1))
-    node.namespace.call(node.replicator._keeper.add, 4, records(1))  # a member copies all that it has
+    node.namespace.call(
+        node.replicator._keeper.add, 4, {records(1): node.stamp}
+    )  # a member copies all that it has
     time.sleep(pause)
     node.namespace.run(node.replicator.close())
     node.table.close()
     node.table = node.namespace.call(ConnectionTable)
-    node.start(missed)
+    node.start(journal)
     other.start()
     equal(lambda: held(node) + held(other), [], within=TIMEOUT, what="the entries")
 
@@ -567,7 +583,7 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
     def replication():
         channel = Mock()
         task = node.namespace.call(
-            asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds(), Mock())
+            asyncio.create_task, worker.replicate(channel, node.settings, Journal(), Mock())
         )
         eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
         yield
@@ -593,7 +609,7 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
     node.table.close()
     other.start()
     task = node.namespace.call(
-        asyncio.create_task, worker.replicate(channel, node.settings, MissedEnds(), Mock())
+        asyncio.create_task, worker.replicate(channel, node.settings, Journal(), Mock())
     )
 
     def entry_after_a_packet():
@@ -617,8 +633,8 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
         node.namespace.run(cancel_and_wait([task]))
 
 
-@pytest.mark.parametrize("is_used_elsewhere", [True, False])
-def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pair, is_used_elsewhere):
+@pytest.mark.parametrize("timeout_elsewhere", [100, 450, 3600, None])
+def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pair, timeout_elsewhere):
     """An entry expires on each node from which a flow has moved away."""
     node, other = pair
     flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
@@ -633,15 +649,84 @@ def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pa
     for each in pair:
         each.add(flow)
     connect(pair)
-    if is_used_elsewhere:
-        use(other, 100)
-    time.sleep(replicator.EXCHANGE_TIME + 0.5)
+    if timeout_elsewhere:
+        use(other, timeout_elsewhere)
+    time.sleep(1)
     use(node, 1)
     time.sleep(1.1)
     node.namespace.output(["conntrack", "-L"])  # the kernel notices the expiry
-    if is_used_elsewhere:
+    if timeout_elsewhere:
         eventually(lambda: has_it(node), within=TIMEOUT, what="the copy")
         time.sleep(LINGER_TIME + 0.5)
-        assert (has_it(node), node.count("ended")) == (True, 0)
+        assert has_it(node)
     else:
         eventually(lambda: not has_it(node) and not has_it(other), within=TIMEOUT, what="the end")
+
+
+@pytest.mark.parametrize("timeout", [30, 450, 600, 3600])
+def test_a_flow_is_no_copy_after_a_datagram_whatever_its_timeout(pair, outside, timeout):
+    node = pair[0]
+    flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
+    for name in ("udp_timeout", "udp_timeout_stream"):
+        node.namespace.sysctl(f"net.netfilter.nf_conntrack_{name}", timeout)
+    node.add(flow)
+    assert node.entries()[flow][:2] == (node.stamp, True)
+    outside.ip("addr add 10.1.0.2/32 dev out")
+    with outside.call(socket.socket, type=socket.SOCK_DGRAM) as client:
+        client.bind(("10.1.0.2", 1024))
+        client.sendto(b"?", ("192.0.2.10", 80))
+    equal(lambda: node.entries()[flow][:2], (node.stamp, False), within=TIMEOUT, what="the flow")
+    assert not node.namespace.run(node.table.read_events({VIP}))[0].opened
+
+
+def test_the_first_packet_of_a_copy_opens_no_connection(pair, outside):
+    """If it ended at once, it would pass for a short one, of whose end no member is told."""
+    node = pair[0]
+    node.add(records(1))
+    send(outside, 1024, 1000, ACK)
+    eventually(lambda: not node.entries()[records(1)].is_copy, within=TIMEOUT, what="the packet")
+    assert not node.namespace.run(node.table.read_events({VIP}))[0].opened
+
+
+def test_the_stamp_of_a_connection_is_its_start_until_it_gets_another(pair):
+    node, before = pair[0], time.monotonic()
+    with connection(node):
+        ((record, entry),) = node.entries().items()
+        assert before - 0.01 < entry.stamp < time.monotonic()
+        node.namespace.call(node.table.restamp, {record: -1.5})
+        assert node.entries()[record][:2] == (-1.5, False)
+
+
+@pytest.mark.parametrize("newer", [0, 1])
+def test_the_newer_of_two_copies_wins_on_both_nodes(pair, newer):
+    pair[newer].add(records(3), Node.stamp + 1)
+    pair[1 - newer].add(records(3, server_port=81))
+    connect(pair)
+    equal(lambda: list(map(held, pair)), [decode_records(4, records(3))] * 2, within=TIMEOUT, what="copies")
+
+
+def test_a_large_table_of_ipv6_is_copied(pair):
+    first, second = pair
+    first.settings = replace(first.settings, services=((VIP * 4, 6, 80),))
+    flows = (Flow(6, CLIENT * 4, p, VIP * 4, 80, LOCAL * 4, p, SERVER * 4, 80) for p in range(1024, 3024))
+    connect(pair)
+    first.namespace.call(first.replicator._copy, {RECORDS[16].pack(*each, 3): first.stamp for each in flows})
+    equal(lambda: second.count("received"), 2000, within=TIMEOUT, what="copies")
+
+
+@pytest.mark.parametrize("port", [9, PORT])
+@pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+def test_other_programs_get_their_datagrams_on_loopback_and_no_heartbeat(pair, family, address, port):
+    space = pair[0].namespace
+    space.ip("link set lo up")
+    with (
+        space.call(socket.socket, family, socket.SOCK_DGRAM) as listener,
+        space.call(socket.socket, family, socket.SOCK_DGRAM) as sender,
+        contextlib.closing(space.call(Heartbeat)) as heartbeat,
+    ):
+        listener.bind((address, port))
+        listener.settimeout(TIMEOUT)
+        heartbeat.send()
+        sender.sendto(b"?", (address, port))
+        assert listener.recv(9) == b"?"
+    assert space.output(["nft", f"list set inet {rules.NAME} expected"]).count("expires") == 2

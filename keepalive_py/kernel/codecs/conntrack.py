@@ -191,5 +191,7 @@ def _decode_known_layout(raw: memoryview | bytes, start: int, size: int) -> tupl
     if values[0] != status_head or values[2] != timeout_head:
         return None
     if len(values) == 4:
-        return values[1], values[3], 0
+        # An entry of TCP can be as long as one of UDP with more attributes. The protocol precedes the ports.
+        is_udp = raw[start + _HEAD.unpack_from(raw, start)[0] - 20] == Protocol.UDP
+        return (values[1], values[3], 0) if is_udp else None
     return (values[1], values[3], values[5]) if values[4] == protocol_head else None

@@ -21,6 +21,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.conntrack import ASSURED, GET, SEEN_REPLY, SUBSYSTEM, Flow
+from keepalive_py.kernel.codecs.conntrack_times import LABEL, LABEL_MASK, LABELS, LABELS_MASK, STAMP_MASK
 from keepalive_py.kernel.codecs.netlink import (
     ATTRIBUTE,
     HEADER,
@@ -85,13 +86,16 @@ class _Gap(NamedTuple):
 _Part = bytes | _Gap
 
 
-def create(records: bytes, size: int, timeout: int, sequence: int) -> bytes:
+def create(
+    records: bytes, size: int, timeout: int, sequence: int, stamps: Sequence[float] = (), expiry: int = 0
+) -> bytes:
     """Encode the creation of entries of one protocol, with a timeout in seconds. `records` are RECORDS for
-    this size of an address. The kernel answers EEXIST if another entry has one of these ends. Raises
-    ValueError if the protocols differ."""
+    this size of an address. The kernel answers EEXIST if another entry has one of these ends. `expiry` and
+    a stamp for each record go into the labels. Raises ValueError if the protocols differ."""
     layout = RECORDS[size]
     template = _creation(size, _common_protocol(records, layout.size))
-    return template.fill_all(sequence, (*layout.unpack_from(records), timeout), records, layout.size)
+    values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
+    return template.fill_all(sequence, values, records, layout.size, stamps)
 
 
 def delete(records: bytes, size: int, sequence: int) -> bytes:
@@ -108,11 +112,21 @@ def _common_protocol(records: bytes, length: int) -> int:
     return records[0]
 
 
-def prolong(records: bytes, size: int, timeout: int, sequence: int) -> bytes:
+def prolong(
+    records: bytes, size: int, timeout: int, sequence: int, stamps: Sequence[float] = (), expiry: int = 0
+) -> bytes:
     """Encode a new timeout (s) for existing entries. The arguments are those of `create`."""
     layout = RECORDS[size]
-    template = _prolongation(size, _common_protocol(records, layout.size))
-    return template.fill_all(sequence, (*layout.unpack_from(records), timeout), records, layout.size)
+    template = _change(size, _common_protocol(records, layout.size), has_timeout=True)
+    values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
+    return template.fill_all(sequence, values, records, layout.size, stamps)
+
+
+def restamp(records: bytes, size: int, sequence: int, stamps: Sequence[float]) -> bytes:
+    """Encode new stamps for existing entries. The arguments are those of `create`."""
+    layout = RECORDS[size]
+    template = _change(size, _common_protocol(records, layout.size), has_timeout=False)
+    return template.fill_all(sequence, (*layout.unpack_from(records), 0, b""), records, layout.size, stamps)
 
 
 def find(records: bytes, size: int, sequence: int) -> bytes:
@@ -144,9 +158,16 @@ class _Template:
         self._head = (HEADER.size + form.size, SUBSYSTEM << 8 | command, NLM_F_REQUEST | flags)
         self._columns = tuple(_columns(body, size))
 
-    def fill_all(self, sequence: int, values: tuple[object, ...], records: bytes, length: int) -> bytes:
+    def fill_all(
+        self,
+        sequence: int,
+        values: tuple[object, ...],
+        records: bytes,
+        length: int,
+        stamps: Sequence[float] = (),
+    ) -> bytes:
         """Return a message for each record of this length, with consecutive sequence numbers. `values` are
-        those of the first; the others differ in what is in the records."""
+        those of the first; the others differ in what is in the records, and in the stamp at their end."""
         count = len(records) // length
         first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
         messages = bytearray(first) * count
@@ -156,6 +177,9 @@ class _Template:
             messages[SEQUENCE + i :: step] = numbers[i::4]
         for target, source in self._columns:
             messages[target::step] = records[source::length]
+        packed = array("d", stamps).tobytes()
+        for i in range(8 if stamps else 0):
+            messages[step - 8 + i :: step] = packed[i::8]
         return bytes(messages)
 
 
@@ -175,9 +199,9 @@ def _columns(body: Sequence[_Part], size: int) -> Iterator[tuple[int, int]]:
         offset += width
 
 
-# Indexes of the values: those of a Flow, then state and timeout.
+# Indexes of the values: those of a Flow, then state, timeout and label.
 _CLIENT, _CLIENT_PORT, _VIRTUAL, _VIRTUAL_PORT, _LOCAL, _LOCAL_PORT, _SERVER, _SERVER_PORT = range(1, 9)
-_STATE, _TIMEOUT = 9, 10
+_STATE, _TIMEOUT, _LABEL = 9, 10, 11
 
 
 @cache
@@ -197,11 +221,12 @@ def _creation(size: int, protocol: int) -> _Template:
         flags = bytes([BE_LIBERAL, BE_LIBERAL])  # value and mask
         tcp = [*_attribute(1, _Gap(_STATE, "B")), *_attribute(4, flags), *_attribute(5, flags)]
         parts += _attribute(PROTOINFO | NESTED, *_attribute(1 | NESTED, *tcp))
+    parts += _attribute(LABELS, _Gap(_LABEL, "16s"))
     return _Template(NEW, NLM_F_CREATE | NLM_F_EXCL, size, parts)
 
 
 @cache
-def _prolongation(size: int, protocol: int) -> _Template:
+def _change(size: int, protocol: int, *, has_timeout: bool) -> _Template:
     address = f"{size}s"
     ends = (
         _Gap(_CLIENT, address),
@@ -209,9 +234,13 @@ def _prolongation(size: int, protocol: int) -> _Template:
         _Gap(_VIRTUAL, address),
         _Gap(_VIRTUAL_PORT, "H"),
     )
-    return _Template(
-        NEW, 0, size, [*_tuple(TUPLE_ORIG, protocol, *ends), *_attribute(TIMEOUT, _Gap(_TIMEOUT, "I"))]
-    )
+    parts = [
+        *_tuple(TUPLE_ORIG, protocol, *ends),
+        *(_attribute(TIMEOUT, _Gap(_TIMEOUT, "I")) if has_timeout else ()),
+        *_attribute(LABELS_MASK, LABEL_MASK if has_timeout else STAMP_MASK),
+        *_attribute(LABELS, _Gap(_LABEL, "16s")),
+    ]
+    return _Template(NEW, 0, size, parts)
 
 
 @cache

@@ -19,6 +19,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     TUPLE_REPLY,
     Record,
 )
+from keepalive_py.kernel.codecs.conntrack_times import LABELS
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
@@ -51,10 +52,13 @@ def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
 
 def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
     """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
-    Open ones that a program has deleted have the state DELETED. Those without ports are skipped."""
+    Open ones that a program has deleted have the state DELETED. Those without ports are skipped, and so is
+    the change of labels that the kernel reports with the next packet."""
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
         is_end, state = kind == SUBSYSTEM << 8 | DELETE, records[0][-1]
+        if not is_end and not state and LABELS in locate_attributes(event):
+            continue
         is_open = records[0][0] == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
         yield is_end, DELETED if is_end and sender and is_open else state, records
 

@@ -92,6 +92,7 @@ CLIENT, CLIENT_PORT = _addresses(19, 21, ORIGINAL), _tracked(11, ORIGINAL, 2, TY
 VIRTUAL_PORT, SERVER_PORT = _tracked(12, ORIGINAL, 2, TYPE_PORT), _tracked(11, REPLY, 2, TYPE_PORT)
 DIRECTION: Final = _keyed("ct", 1, 1, TYPE_DIRECTION)
 STATE, STATUS, CONNECTION_MARK, ZONE, EVENTS = (_keyed("ct", key) for key in (0, 2, 3, 17, 18))
+LABELS: Final = _keyed("ct", 13, 16)
 
 
 def verdict_data(code: int, chain: str | None = None) -> Nested:

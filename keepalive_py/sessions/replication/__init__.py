@@ -7,13 +7,13 @@ we ask the other members for the connection and put it into the kernel. TCP send
 
 A node that starts first gets the connections that use its own local addresses: their ports must not be given
 to new connections. Short connections are not copied. A copy expires unless it is prolonged, so nobody has to
-clean up after a dead node.
+clean up after a dead node. The members compare their tables now and then, which heals what a message missed.
 
 | module | purpose |
 |---|---|
-| `holdings`, `pending` | pure: what each node should hold, and when a change is due |
-| `replicator`, `keeper` | send the changes of this node, and apply those of others |
-| `peer`, `server`, `messages`, `offsets` | the connections between the members |
+| `holdings`, `pending`, `journal` | pure: what a node should hold, what is not sent yet, and what has ended |
+| `replicator`, `sender`, `keeper` | send the changes of this node, and apply those of others |
+| `peer`, `server`, `messages`, `offsets`, `earlier_releases` | the connections between the members |
 | `table`, `rules`, `resets` | the kernel |
 | `component`, `members`, `worker` | the part in the daemon, and the process for the rest |
 """

@@ -6,14 +6,17 @@
 
 The client's ends of a connection recur on any node, so its end is named by the server's ends: only the node
 with that local address can use them again.
+
+A *stamp* tells the uses of the same ports apart: the time at which a connection began. Records and ends
+carry their times, so the newer wins in any order of messages. Times are those of this node's monotonic clock.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
@@ -25,62 +28,69 @@ OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
 HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_WAIT")))
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
-# A flow with more time left is a copy. This is half of a copy's life: with more, two old copies would pass
-# for used and renew each other for ever.
-MAX_UDP_TIME: Final = 450  # s
 ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
+UNKNOWN: Final = -math.inf  # a time, such as the stamp of a copy from a release without stamps
+CLOCK_ERROR: Final = 0.15  # s by which a stamp can change on its way through the members
+STAMP_DELAY: Final = 0.8  # s by which a copy's stamp can be late: it is the time at which an event was read
 
-Entries = Mapping[Record, int]  # of the kernel's table, each with the seconds until it expires
+
+class End(NamedTuple):
+    """The connections with a stamp up to `earliest` have ended, and had no packet after `latest`."""
+
+    earliest: float
+    latest: float
+
+    @property
+    def next_stamp(self) -> float:
+        """Return the stamp with which a connection goes on if this end was wrong."""
+        return self.earliest + 2 * CLOCK_ERROR
+
+
+class Entry(NamedTuple):
+    """What the kernel knows of a connection. `is_copy`: no packet has used it here. `last_packet` is up to a
+    second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN."""
+
+    stamp: float
+    is_copy: bool
+    last_packet: float = UNKNOWN
+    has_ended: bool = False
+
+    def outlives(self, end: End) -> bool:
+        return self.last_packet > end.latest
+
+
+Entries = Mapping[Record, Entry]
+Stamped = Mapping[Record, float]
 
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """The seconds that an entry lives: as a `copy`, and after its last packet. `tcp` is by state. So the time
-    that is left tells whether this node uses an entry, and when it last did."""
+    """The seconds that an entry lives: as a `copy`, and after its last packet. `tcp` is by state."""
 
     copy: int
     tcp: Mapping[int, int]
     unacknowledged: int
 
-    def is_used(self, record: Record, left: int) -> bool:
-        return left > self.copy if record[0] == Protocol.TCP else left < MAX_UDP_TIME
-
-    def is_busy(self, record: Record, left: int) -> bool:
-        """A connection that had a packet in the last second is the newest of its port. The time of a flow of
-        UDP tells only that it is used. If two nodes use one differently, it has lost its server already."""
-        return self.is_used(record, left) and self.idle_time(record, left) <= 1
-
-    def is_alive(self, record: Record, left: int) -> bool:
-        """After a FIN, the other side can go on sending for a long time."""
-        return is_open(record) or (
-            record[-1] in HALF_CLOSED_STATES and self.idle_time(record, left) <= ACK_TIME
-        )
-
-    def has_doubted_reset(self, record: Record, left: int, age: float) -> bool:
-        """Return whether an entry is still established, and had no packet after a RST of this age. Kernels
-        differ in the time that they give it, and with IPVS our timeouts leave it the full time."""
-        given = (self.tcp[TCP_STATES.index("CLOSE")], self.unacknowledged, self.tcp[ESTABLISHED])
-        return record[-1] == ESTABLISHED and any(full - ACK_TIME < left + age <= full + 0.1 for full in given)
-
     def idle_time(self, record: Record, left: int) -> float:
-        """Return the seconds since the last packet, rounded up; infinity for a copy."""
-        if record[0] != Protocol.TCP:
-            return 0.0 if self.is_used(record, left) else math.inf
-        if record[-1] == ESTABLISHED and not self.is_used(record, left):
-            # It awaits an acknowledgement, or is a copy: an old one passes through the same seconds.
-            return self.unacknowledged - left if 0 <= self.unacknowledged - left < ACK_TIME else math.inf
+        """Return the seconds since the last packet of TCP, rounded up; infinity if they are unknown."""
         full = self.tcp.get(record[-1], 0)
+        if record[-1] == ESTABLISHED and left <= self.unacknowledged < full:
+            full = self.unacknowledged
         return full - left if left <= full else math.inf
 
 
 @dataclass(slots=True)
 class Changes:
-    """To be made in this order. `refused` are open connections whose ends another open one has."""
+    """Changes of the table, of which `delete` comes first. `refused` are connections whose ends another one
+    has, if the stamps do not tell which is left over. `ended` and `newer` correct the members."""
 
     delete: list[Ends] = field(default_factory=list)
-    create: list[Record] = field(default_factory=list)
-    prolong: list[Record] = field(default_factory=list)
+    create: dict[Record, float] = field(default_factory=dict)
+    prolong: dict[Record, float] = field(default_factory=dict)
+    restamp: dict[Record, float] = field(default_factory=dict)
     refused: list[Record] = field(default_factory=list)
+    ended: dict[Ends, End] = field(default_factory=dict)
+    newer: dict[Record, float] = field(default_factory=dict)
 
 
 def is_open(record: Record) -> bool:
@@ -99,36 +109,61 @@ def keeps_copies(protocol: int, *, is_buddy: bool) -> bool:
     return is_buddy or protocol == Protocol.UDP
 
 
-def merge(offered: Sequence[Record], held: Entries, timeouts: Timeouts, *, are_new: bool) -> Changes:
-    """Return what to do with connections of another node whose ends are taken here, by the entries `held`.
-
-    A connection that has just been opened replaces any other. An older one replaces only those that have
-    ended, and flows of UDP that never lasted, which `held` lacks: of two open ones, nobody knows which is
-    left over."""
+def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Changes:
+    """Return what to do with connections of a member whose ends the entries `held` may have. `keeps`: this
+    node should have copies of them."""
     by_ends = dict(zip([*extract_ends(held), *extract_server_ends(held)], [*held, *held], strict=True))
     changes = Changes()
     for record, *ends in zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True):
-        rivals = [by_ends[each] for each in ends if each in by_ends]
+        stamp, rivals = offered[record], {by_ends[e]: held[by_ends[e]] for e in ends if e in by_ends}
         same = next((rival for rival in rivals if rival[:-1] == record[:-1]), None)
-        if not is_open(record) or (same and not is_open(same) and not are_new):
+        if same is None:
+            replaces = _contest(record, stamp, rivals, now, changes) and (keeps or bool(rivals))
+        elif not is_open(record):
             continue
-        is_taken = any(timeouts.is_alive(rival, held[rival]) for rival in rivals)
-        if same and is_open(same):
-            if timeouts.idle_time(same, held[same]) == math.inf:  # else the time tells of its last packet
-                changes.prolong.append(record)
-        elif are_new or ((rivals or record[0] == Protocol.UDP) and not is_taken):
-            changes.delete += ends
-            changes.create.append(record)
-        else:
-            changes.refused.append(record)
+        elif is_open(same):
+            replaces = _update(record, stamp, held[same], changes, keeps=keeps)
+        elif not (replaces := stamp > held[same].stamp + STAMP_DELAY) and held[same].has_ended:
+            changes.ended[ends[1]] = _end_of(held[same], stamp, now)
+        if replaces:
+            changes.delete += extract_ends(rivals) or ends
+            changes.create[record] = stamp
     return changes
 
 
-def split_by_use(held: Entries, timeouts: Timeouts, age: float) -> tuple[list[Record], list[Record]]:
-    """Take the entries of connections that are said to have ended `age` seconds ago. Return those to
-    delete, and those that had a packet since: the report was wrong, or the ports are in use again."""
-    ended: list[Record] = []
-    alive: list[Record] = []
-    for record, left in held.items():
-        (ended if timeouts.idle_time(record, left) >= age else alive).append(record)
-    return ended, alive
+def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes: Changes) -> bool:
+    """Return whether a connection replaces those with other translations that have its ends."""
+    if not rivals:  # an entry that is not established: a flow that never lasted, or a handshake
+        wins = record[0] == Protocol.UDP
+    elif stamp == UNKNOWN:  # after a FIN, the other side can go on sending for a long time
+        wins = is_open(record) and all(
+            rival[-1] in CLOSED_STATES or (not is_open(rival) and entry.last_packet < now - ACK_TIME)
+            for rival, entry in rivals.items()
+        )
+    elif newer := {rival: each.stamp for rival, each in rivals.items() if each.stamp > stamp + CLOCK_ERROR}:
+        changes.newer |= newer if is_open(record) else {}
+        return False
+    else:
+        wins = all(entry.stamp < stamp for entry in rivals.values())
+    if not wins and is_open(record):
+        changes.refused.append(record)
+    return wins
+
+
+def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:
+    """Take a connection that is open here too. Return whether it replaces the copy of an earlier use, which
+    has other offsets of the SYN proxy."""
+    is_newer = stamp > entry.stamp + CLOCK_ERROR
+    if keeps and entry.is_copy:
+        if is_newer:
+            return True
+        changes.prolong[record] = entry.stamp
+    elif is_newer:
+        changes.restamp[record] = stamp
+    return False
+
+
+def _end_of(closed: Entry, stamp: float, now: float) -> End:
+    """Return the end that an entry shows, for a member that has its connection as open with this stamp."""
+    latest = now if closed.last_packet == UNKNOWN else min(closed.last_packet + 1, now)
+    return End(min(max(closed.stamp, stamp) + CLOCK_ERROR, now), latest + CLOCK_ERROR)

@@ -1,14 +1,15 @@
 """The messages between the nodes, and those between the main process and the worker. Pure.
 
 A message between nodes is a header with its kind, the size of addresses and the length of the rest; then
-come records of a fixed size, all of one protocol. All integers are in network byte order.
+come records of a fixed size, all of one protocol. All integers are in network byte order. Times are those
+of the monotonic clock of the node that listens.
 """
 
 from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, islice
 from operator import itemgetter
 from typing import Final
@@ -17,11 +18,15 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
 from keepalive_py.problem import Problem
+from keepalive_py.sessions.replication.holdings import UNKNOWN
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them
 HEADER: Final = struct.Struct("!BBI")
+MAX_BODY: Final = 64_000  # bytes that all releases accept
 TIME: Final = struct.Struct("!d")
+TIMES: Final = struct.Struct("!dd")
+END: Final = struct.Struct("!dd?")  # its earliest and latest time, and whether it is certain
 
 
 OFF: Final = Problem(
@@ -47,13 +52,18 @@ class Kind(enum.IntEnum):
     OPENED = 8  # like COPY, for new connections. They replace others with their ends
     ENDED_BEFORE = 9  # seconds, and ends of connections that are over unless they had a packet since
     LOST = 10  # ends of entries that the kernel has dropped: copy again those that are in use
+    OVER = 11  # an END, and ends of connections. It replaces ENDED, ENDED_BEFORE and STALE
+    HELD = 12  # connections that this node has, to compare but not to keep
+    COMPARE = 13  # send all connections: this node knows of ends that it could not report
+    STAMPS = 14  # in both directions: one for each connection in the next message, or one for all
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
     OURS_COMPLETE = 18
     PONG = 19
-    WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE
+    WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE, and with a body stamps
     REFUSED = 21  # answer to COPY and OPENED: ends of those that are not in the table
+    CLOCK = 22  # answer to PING: its time, and that of this node
 
 
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:
@@ -66,12 +76,31 @@ def encode_records(kind: Kind, records: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def join_records(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yield the size of addresses and the body of each message."""
+    return ((size, b"".join(group)) for size, group in group_records(records))
+
+
+def group_records(records: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the size of addresses and records of one protocol, as many as fit into a message."""
     protocol = itemgetter(0)
     for length, family in groupby(sorted(records, key=len), len):
         for _, group in groupby(sorted(family, key=protocol), protocol):
-            while body := b"".join(islice(group, MAX_RECORDS)):
-                yield SIZES[length], body
+            while some := list(islice(group, min(MAX_RECORDS, MAX_BODY // length))):
+                yield SIZES[length], some
+
+
+def encode_stamps(stamps: Sequence[float], offset: float = 0.0) -> bytes:
+    if stamps.count(stamps[0]) == len(stamps):
+        stamps = stamps[:1]
+    return encode(Kind.STAMPS, 0, b"".join(TIME.pack(stamp + offset) for stamp in stamps))
+
+
+def decode_stamped(size: int, body: bytes, stamps: bytes, offset: float = 0.0) -> dict[Record, float]:
+    """Return connections with the times in the body of STAMPS, or with UNKNOWN if there was none. Raise
+    struct.error, KeyError, ValueError if the messages are malformed."""
+    times = [stamp - offset for (stamp,) in TIME.iter_unpack(stamps)] or [UNKNOWN]
+    records = decode_records(size, body)
+    return dict.fromkeys(records, times[0]) if len(times) == 1 else dict(zip(records, times, strict=True))
 
 
 def decode_records(size: int, body: bytes) -> list[Record]:

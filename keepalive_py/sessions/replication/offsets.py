@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
-from keepalive_py.kernel.codecs.conntrack_changes import Record, select_destinations
+from keepalive_py.kernel.codecs.conntrack_changes import select_destinations
 from keepalive_py.net import Protocol
-from keepalive_py.sessions.replication.messages import Kind, Settings, decode_records, encode, join_records
+from keepalive_py.sessions.replication.holdings import Stamped
+from keepalive_py.sessions.replication.messages import (
+    Kind,
+    Settings,
+    decode_records,
+    encode,
+    encode_stamps,
+    group_records,
+)
 from keepalive_py.sessions.replication.table import ConnectionTable
 
 
@@ -19,8 +27,10 @@ def encode_offsets(table: ConnectionTable, settings: Settings, size: int, body: 
 
 
 def encode_connections(
-    table: ConnectionTable, settings: Settings, kind: Kind, records: Iterable[Record]
+    table: ConnectionTable, settings: Settings, kind: Kind, stamped: Stamped
 ) -> Iterator[bytes]:
-    for size, body in join_records(records):
+    for size, records in group_records(stamped):
+        body = b"".join(records)
         yield from encode_offsets(table, settings, size, body)
+        yield encode_stamps([stamped[record] for record in records])
         yield encode(kind, size, body)

@@ -7,13 +7,15 @@ import contextlib
 import math
 import ssl
 import struct
+import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
 from keepalive_py.sessions.replication.messages import (
     HEADER,
-    MAX_RECORDS,
+    MAX_BODY,
     TIME,
+    TIMES,
     VERSION,
     Kind,
     PeerStatus,
@@ -27,7 +29,6 @@ PING_INTERVAL: Final = 1.0  # s
 SILENCE_LIMIT: Final = 3.0  # s without an answer after which a member counts as dead
 MAX_RETRY_DELAY: Final = 2.0  # s between attempts to connect
 MAX_QUEUED: Final = 64 << 20  # bytes; a member that does not read is disconnected
-MAX_BODY: Final = MAX_RECORDS * 64  # bytes
 
 
 def create_contexts(settings: Settings) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -44,38 +45,48 @@ def create_contexts(settings: Settings) -> tuple[ssl.SSLContext, ssl.SSLContext]
     return connecting, listening
 
 
-async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int, int, bytes]]:
-    """Yield kind, size of addresses and body of each message until the end. Raises ValueError, OSError."""
+async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int, int, bytes, bytes]]:
+    """Yield kind, size of addresses, body and stamps of each message until the end. Raises ValueError,
+    OSError."""
+    stamps = b""
     with contextlib.suppress(asyncio.IncompleteReadError):
         while True:
             kind, size, length = HEADER.unpack(await reader.readexactly(HEADER.size))
-            if length > MAX_BODY:
+            if length > 2 * MAX_BODY:  # earlier releases exceed it with IPv6
                 raise ValueError(f"a message of {length} bytes")
-            yield kind, size, await reader.readexactly(length)
+            body = await reader.readexactly(length)
+            if kind != Kind.STAMPS:
+                yield kind, size, body, stamps
+            stamps = body if kind == Kind.STAMPS else b""
 
 
 class Peer:
     """Another member, as the side that connects sees it. `on_entries` gets the connections that it sends
-    and its refusals, and `on_change` is called when it comes or goes. Times are those of the event loop."""
+    and its refusals, and `on_change` is called when it comes or goes. Times are those of `clock`."""
 
     def __init__(
         self,
         address: str,
         settings: Settings,
         context: ssl.SSLContext,
-        on_entries: Callable[[Peer, Kind, int, bytes], None],
-        on_change: Callable[[], None],
+        clock: Callable[[], float],
+        on_entries: Callable[[Peer, Kind, int, bytes, bytes], None],
+        on_change: Callable[[Peer], None],
     ) -> None:
         self.address = address
         self.is_connected = False
         self.has_sent_ours = False
         self.was_tried = False
         self.has_welcomed = False
+        self.has_stamps = False
+        self.offset = 0.0  # s by which its clock is ahead
+        self.away_since = -math.inf  # `confirmed_at` of its last connection
         self.confirmed_at = -math.inf  # it has processed what we sent until then
         self.delay: float | None = None  # s until it has processed what we sent
         self.error = ""
         self._settings = settings
         self._context = context
+        self._clock = clock
         self._on_entries = on_entries
         self._on_change = on_change
         self._writer: asyncio.StreamWriter | None = None
@@ -102,7 +113,7 @@ class Peer:
             self._writer.transport.abort()
 
     def ping(self) -> None:
-        self.send([encode(Kind.PING, 0, TIME.pack(asyncio.get_running_loop().time()))])
+        self.send([encode(Kind.PING, 0, TIME.pack(self._clock()))])
 
     async def drain(self) -> None:
         """Wait until most of the queued messages are sent."""
@@ -129,14 +140,14 @@ class Peer:
                     )
             self.was_tried = True
             if self.is_connected:
-                self.is_connected, self.delay = False, None
+                self.is_connected, self.delay, self.away_since = False, None, self.confirmed_at
                 delay, logged = 0.0, ""
                 log.condition(
                     "replication_member_lost",
                     f"Session replication: lost {self.address} ({self.error}); connecting again",
                     peer=self.address,
                 )
-                self._on_change()
+                self._on_change(self)
             delay = min(delay + 0.25, MAX_RETRY_DELAY)
             await asyncio.sleep(delay)
 
@@ -151,9 +162,10 @@ class Peer:
         try:
             requests = list(encode_addresses(self._settings.local_addresses))
             self._answers_expected = len(requests)
+            greeted_at = self._clock()
             writer.writelines([encode(Kind.HELLO, VERSION, self._settings.pools), *requests])
-            self._writer, self.has_welcomed = writer, False
-            await self._read(reader)
+            self._writer, self.has_welcomed, self.has_stamps = writer, False, False
+            await self._read(reader, greeted_at)
         finally:
             self._writer = None
             pings.cancel()
@@ -164,28 +176,42 @@ class Peer:
             self.ping()
             await asyncio.sleep(PING_INTERVAL)
 
-    async def _read(self, reader: asyncio.StreamReader) -> None:
+    async def _read(self, reader: asyncio.StreamReader, greeted_at: float) -> None:
         messages = read_messages(reader)
         while True:
             async with asyncio.timeout(SILENCE_LIMIT):
                 message = await anext(messages, None)
             if message is None:
                 return
-            kind, size, body = message
+            kind, size, body, stamps = message
             if kind in (Kind.FOUND, Kind.OURS, Kind.OFFSETS, Kind.REFUSED):
-                self._on_entries(self, Kind(kind), size, body)
+                self._on_entries(self, Kind(kind), size, body, stamps)
             elif kind == Kind.OURS_COMPLETE:
                 self._answers_expected -= 1
                 self.has_sent_ours = self.has_sent_ours or not self._answers_expected
             elif kind == Kind.WELCOME:
-                self.has_welcomed = True
+                self._on_welcome(greeted_at, body)
+            elif kind == Kind.CLOCK:
+                self._correct_offset(*TIMES.unpack(body))
             elif kind == Kind.PONG:
                 self._on_pong(TIME.unpack(body)[0])
 
+    def _on_welcome(self, greeted_at: float, body: bytes) -> None:
+        """Assume that both nodes have the same time of day, unless the answers show otherwise."""
+        self.has_welcomed, self.has_stamps = True, bool(body)
+        if body:
+            answered_at, time_of_day = TIMES.unpack_from(body)
+            self.offset = answered_at - self._clock() + time.time() - time_of_day
+            self._correct_offset(greeted_at, answered_at)
+
+    def _correct_offset(self, sent_at: float, answered_at: float) -> None:
+        """The member has read its clock between our question and now. So a slow answer changes nothing."""
+        self.offset = min(max(self.offset, answered_at - self._clock()), answered_at - sent_at)
+
     def _on_pong(self, sent_at: float) -> None:
         """The member accepted us, since it answers, and has processed everything that came before."""
-        self.confirmed_at, self.delay = sent_at, asyncio.get_running_loop().time() - sent_at
+        self.confirmed_at, self.delay = sent_at, self._clock() - sent_at
         if not self.is_connected:
             self.is_connected, self.error = True, ""
             log.info(f"Session replication: connected to {self.address}", peer=self.address)
-            self._on_change()
+            self._on_change(self)

@@ -8,14 +8,13 @@ import contextlib
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import (
     Ends,
-    Record,
     extract_ends,
     extract_server_ends,
     select_destinations,
@@ -23,37 +22,30 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.holdings import (
-    CLOSED_STATES,
-    CLOSING_STATES,
+    CLOCK_ERROR,
+    End,
+    Stamped,
     buddy_of,
     is_open,
     keeps_copies,
 )
+from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
-    TIME,
     Kind,
     Settings,
     Status,
     decode_ends,
-    decode_records,
+    decode_stamped,
     encode,
     encode_records,
-    join_records,
 )
-from keepalive_py.sessions.replication.offsets import encode_offsets
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
-from keepalive_py.sessions.replication.pending import (
-    LINGER_TIME,
-    MAX_MISSED,
-    QUIET_TIME,
-    Events,
-    MissedEnds,
-    PendingChanges,
-)
+from keepalive_py.sessions.replication.pending import LINGER_TIME, Events, PendingChanges
 from keepalive_py.sessions.replication.resets import send_resets
-from keepalive_py.sessions.replication.rules import FORGET_TIME
+from keepalive_py.sessions.replication.rules import FORGET_TIME, REOPENED, RESETS
+from keepalive_py.sessions.replication.sender import Sender
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -61,21 +53,18 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
-RECENT_BATCHES: Final = round(2 * SILENCE_LIMIT / BATCH_TIME)  # a member is gone before that is noticed
-MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL = 10.0, 300.0  # s
-EXCHANGE_TIME: Final = 3.0  # s after a change of members in which their copies may still arrive
-MIN_END_AGE: Final = 1.5  # s: idle times are rounded up, so a lower age would delete an entry in use
-PURGE_PAUSE: Final = 0.01  # s between two messages, in which a member can answer pings
-MAX_COUNT_DUTY_CYCLE: Final = 0.001  # of a processor
+MIN_COMPARE_INTERVAL: Final = 10.0  # s
+MAX_COMPARE_DUTY_CYCLE: Final = 0.005  # of a processor
+SETTLE_TIME: Final = 5.0  # s: a routine comparison leaves younger connections to their events
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
 RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
 
 class Replicator:
     """Replicates the connections of this network namespace. `settings` cannot change; the next replicator
-    can go on with `missed`."""
+    can go on with `journal`."""
 
-    def __init__(self, settings: Settings, table: ConnectionTable, missed: MissedEnds | None = None) -> None:
+    def __init__(self, settings: Settings, table: ConnectionTable, journal: Journal | None = None) -> None:
         """Raises KernelError, and OSError, as when the certificate cannot be read."""
         connecting, listening = create_contexts(settings)
         self.settings = settings
@@ -83,29 +72,31 @@ class Replicator:
         self._loop = asyncio.get_running_loop()
         self._table = table
         self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
-        self._local = frozenset(settings.local_addresses)
-        self._keeper = Keeper(table, self._pending, self.counters, self._local)
-        self._disputed: list[Ends] = []  # those of the keeper, after the members have deleted their copies
-        self._missed = missed or MissedEnds()
-        for ends, age in table.read_doubted_resets():
-            self._missed.add([ends], self._loop.time() - age)
-        self._recent: deque[tuple[list[Ends], float, Sequence[Record]]] = deque(maxlen=RECENT_BATCHES)
+        self._journal = journal or Journal()
+        local = frozenset(settings.local_addresses)
+        self._keeper = Keeper(table, self._journal, self._pending, self.counters, local)
+        self._read_at = table.now()  # when the events were read last
+        self._journal.note_gap(self._read_at)
+        for ends, at in table.read_noted(REOPENED):
+            self._keeper.reopen([ends], at)
+        for ends, at in table.read_noted(RESETS):
+            self._journal.note([ends], End(at + CLOCK_ERROR, at + CLOCK_ERROR))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
-        self._purge = asyncio.Event()
-        self._server = ReplicationServer(settings, listening, self._keeper, self.counters)
+        self._compare = asyncio.Event()
+        self._server = ReplicationServer(settings, listening, self._keeper, self.counters, self._compare.set)
         self._virtual = {address for address, _, _ in settings.services}
-        self._buddy: Peer | None = None
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
         self._refused: set[Ends] = set()  # by a member that should keep them
         self._used = self._copies = 0  # connections that are used here, and copies for others
-        self._copy_all = asyncio.Event()
+        self._must_copy_all = False
         self._copying = Condition()
         self._peers = [
-            Peer(address, settings, connecting, self._on_entries, self._on_member_change)
+            Peer(address, settings, connecting, table.now, self._on_entries, self._on_member_change)
             for address in settings.members
             if address != settings.own
         ]
+        self._sender = Sender(settings, table, self._journal, self._peers)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -114,11 +105,9 @@ class Replicator:
         self._loop.add_reader(self._table.packets, self._ask_for_packets)
         self._loop.add_reader(self._table.resets, self._ask_for_resets)
         self._tasks = [
-            self._loop.create_task(self._copy_repeatedly(), name="copies"),
+            self._loop.create_task(self._compare_repeatedly(), name="copies"),
             self._loop.create_task(self._retry_repeatedly(), name="refused copies"),
             self._loop.create_task(self._send_repeatedly(), name="changes"),
-            self._loop.create_task(self._purge_repeatedly(), name="old copies"),
-            self._loop.create_task(self._count_repeatedly(), name="counts"),
         ]
 
     async def close(self) -> None:
@@ -127,11 +116,11 @@ class Replicator:
         self._loop.remove_reader(self._table.resets)
         with log.guard("copying connections"):
             self._table.end_reports()
-            self._note_events((await self._table.read_events(self._virtual))[0])
-        for step in range(1, round(LINGER_TIME / BATCH_TIME) + 1):  # so that each end keeps its time
-            self._send_changes(self._loop.time() + step * BATCH_TIME)
-        self._send_changes(math.inf)
-        self._note_missed()  # the members may be closing too
+            await self._read_events()
+            self._copy(self._pending.take(math.inf), are_new=True)
+            for report in self._journal.take(math.inf):
+                self._sender.report_late(report)
+                self._journal.add(report._replace(is_own=False, is_certain=False))
         for peer in self._peers:
             peer.close()
         self._server.close()
@@ -141,24 +130,29 @@ class Replicator:
     def start_over(self) -> None:
         """Compare all connections with the members, since events or members may have been missed."""
         self._copied_at = math.inf
-        self._copy_all.set()
-        self._purge.set()
+        self._must_copy_all = True
+        self._compare.set()
+        self._journal.note_gap(self._table.now())
+        self._sender.broadcast([encode(Kind.COMPARE)])
 
     @property
     def waits_for_members(self) -> bool:
         """A node that is cut off takes its real servers for dead, and deletes their connections. These go on
         elsewhere, so their packets must get no reset before a member could be asked."""
-        return self._buddy is None and self._answered_at() < self._lost_at > self._loop.time() - FORGET_TIME
+        return (
+            self._sender.buddy is None
+            and self._answered_at() < self._lost_at > self._table.now() - FORGET_TIME
+        )
 
     def _answered_at(self) -> float:
         return max((peer.confirmed_at for peer in self._peers), default=-math.inf)
 
     def status(self) -> Status:
-        needed = math.inf if self._refused else max(self._copied_at, self._loop.time() - SILENCE_LIMIT)
+        needed = math.inf if self._refused else max(self._copied_at, self._table.now() - SILENCE_LIMIT)
         return Status(
             is_complete=all(peer.has_answered for peer in self._peers),
-            buddy="" if self._buddy is None else self._buddy.address,
-            is_copied=self._buddy is not None and self._buddy.confirmed_at >= needed,
+            buddy="" if self._sender.buddy is None else self._sender.buddy.address,
+            is_copied=self._sender.buddy is not None and self._sender.buddy.confirmed_at >= needed,
             connections=self._used,
             copies_held=self._copies,
             peers={peer.address: peer.status() for peer in self._peers},
@@ -172,16 +166,8 @@ class Replicator:
             await asyncio.sleep(BATCH_TIME)
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
-                events, has_overflowed = await self._table.read_events(self._virtual)
-                reopened = self._note_events(events)
-                self._send_changes(self._loop.time())
-                self._send_to_all(encode_records(Kind.LOST, events.lost))
-                has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
-                if has_lost and self._lost_at < self._answered_at():
-                    self._lost_at = self._loop.time()
-                self._forget_guests(reopened, spared=())
-                disputed, self._disputed, self._keeper.disputed = self._disputed, self._keeper.disputed, []
-                self._copy_again(disputed)
+                has_overflowed = await self._read_events()
+                self._send_changes()
                 is_complete = not has_overflowed
                 if has_overflowed:
                     log.frequent_event(
@@ -192,134 +178,98 @@ class Replicator:
                 self.counters["lost_events"] += 1
                 self.start_over()
 
-    def _note_events(self, events: Events) -> list[Ends]:
-        """Add them to the pending changes, and return the entries that a SYN has opened again."""
-        reopened = self._table.read_reopened()  # members may have what these entries were before
-        self._pending.share([*extract_server_ends(self._missed.discard(events.opened)), *reopened])
-        self._pending.update(events, self._loop.time())
-        return reopened
+    async def _read_events(self) -> bool:
+        """Take what the kernel has reported, and return whether it has lost events.
 
-    def _send_changes(self, due: float) -> None:
-        """Tell all members of the connections that have ended or begun: any of them may have an entry."""
-        opened, closed, abandoned, *_ = self._pending.take(due)
-        self.counters["ended"] += len(closed) + len(abandoned)
-        self._send_to_all(encode_records(Kind.ENDED, closed))
-        self._forget_guests(closed, spared=CLOSED_STATES)
-        for size, body in join_records(abandoned):
-            self._end_everywhere(size, body, QUIET_TIME)
-        self._recent.append(([*closed, *abandoned], min(due - LINGER_TIME, self._loop.time()), opened))
-        if not self._are_all_connected():
-            self._note_missed()
-        self._copy(opened, are_new=True)
+        Events have no time. A begin gets the latest possible one and an end an early one, so that an end
+        concerns the connections of earlier batches, and never the next use of their ports."""
+        events, has_overflowed = await self._table.read_events(self._virtual)
+        before, now = self._read_at, self._table.now()
+        self._read_at = now
+        if reopened := self._table.read_reopened():
+            self._pending.share(reopened)  # members may have what these entries were before
+            self._keeper.reopen(reopened, now)
+        if opened := self._pending.update(events.opened, now):
+            self._journal.note_stamp(opened, now)
+            ended = self._journal.look_up(opened)  # their starts in the kernel may precede these times
+            self._keeper.stamp((ends for ends in ended if ended[ends].latest > before - LINGER_TIME), now)
+        if any(events):
+            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2))
+        return has_overflowed
 
-    def _send_to_all(self, messages: Iterable[bytes]) -> None:
-        if listed := list(messages):
-            for peer in self._peers:
-                peer.send(listed)
+    def _report_ends(self, events: Events, end: End) -> None:
+        reports = [
+            Report(self._pending.drop(events.closed), end, is_certain=True, is_own=True),
+            Report(self._pending.drop(events.abandoned), end, is_own=True),
+        ]
+        for timeout, ends in events.expired:
+            reports.append(Report(ends, End(end.earliest - timeout, end.latest - timeout), is_own=True))
+        for report in reports:
+            if report.ends:
+                self.counters["ended"] += len(report.ends)
+                self._sender.report(report)
+        if events.lost:
+            self._sender.broadcast(encode_records(Kind.LOST, events.lost))
+        has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
+        if has_lost and self._lost_at < self._answered_at():
+            self._lost_at = self._table.now()
 
-    def _end_everywhere(self, size: int, ends: bytes, age: float) -> None:
-        """This node may have them as open, too: it got them back, or conntrack has doubted their reset."""
-        self._keeper.forget_idle(size, ends, age, CLOSING_STATES)  # the client may still send
-        for peer in self._peers:
-            if peer.has_welcomed:
-                peer.send([encode(Kind.ENDED_BEFORE, size, TIME.pack(age) + ends)])
-            else:
-                peer.send([encode(Kind.STALE, size, ends)])
+    def _send_changes(self) -> None:
+        """Copy the connections that have lasted, correct the members, and delete what has ended."""
+        keeper, now = self._keeper, self._table.now()
+        self._copy(self._pending.take(now), are_new=True)
+        if keeper.ended or keeper.newer:
+            ended, newer, keeper.ended, keeper.newer = keeper.ended, keeper.newer, {}, {}
+            for report in group_reports(ended):
+                self._sender.report(report)
+            self._sender.show(newer)
+        for report in self._journal.take(now):
+            self._sender.report_late(report)
+            keeper.forget(report)
+        if keeper.missing:
+            missing, keeper.missing = keeper.missing, []
+            self._copy_again(missing)
+        self._journal.expire(now, is_member_away=not all(peer.is_connected for peer in self._peers))
 
-    def _copy(self, records: Sequence[Record], *, are_new: bool = False) -> None:
-        """Send connections to the members that keep them. New ones take their ports on all members."""
-        self.counters["copied"] += len(records)
-        for size, body in join_records(records):
-            offsets = encode_offsets(self._table, self.settings, size, body)
-            for peer in self._peers:
-                keeps = keeps_copies(body[0], is_buddy=peer is self._buddy)
-                if are_new and keeps and peer.has_welcomed:
-                    peer.send([*offsets, encode(Kind.OPENED, size, body)])
-                    continue
-                if are_new:
-                    peer.send(encode_records(Kind.ENDED, extract_ends(decode_records(size, body))))
-                if keeps:
-                    peer.send([*offsets, encode(Kind.COPY, size, body)])
-
-    def _forget_guests(self, ends: Sequence[Ends], spared: Container[int]) -> None:
-        """Delete those that are idle and have another node's local address. Such an entry, which saw only a
-        part of its end or none, would block the next connection from that port."""
-        if self._local:
-            for size, body in join_records(set(ends).difference(select_destinations(ends, self._local))):
-                self._keeper.forget_idle(size, body, LINGER_TIME, spared)
+    def _copy(self, stamped: Stamped, *, are_new: bool = False) -> None:
+        self.counters["copied"] += len(stamped)
+        if stamped:
+            self._sender.copy(stamped, are_new=are_new)
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
-        for size, body in join_records(ends):
-            found = self._table.find(size, body)
-            records = self._pending.exclude_new(list(filter(is_open, found)))
-            busy = {record for record in records if self._table.timeouts.is_busy(record, found[record])}
-            self._copy(sorted(busy), are_new=True)
-            self._copy([record for record in records if record not in busy])
+        """For a member without stamps, a connection with a packet in the last second counts as new."""
+        held, recently = self._keeper.find_open(ends), self._table.now() - 1 - CLOCK_ERROR
+        idle = dict(self._keeper.select_current(held))
+        busy = {record: idle.pop(record) for record in list(idle) if held[record].last_packet >= recently}
+        self._copy(busy, are_new=True)
+        self._copy(idle)
 
-    # ------------------------------------------------------------ changes of members
+    # ------------------------------------------------------------ comparing the tables
 
-    def _are_all_connected(self) -> bool:
-        return all(peer.is_connected for peer in self._peers)
-
-    def _on_member_change(self) -> None:
+    def _on_member_change(self, changed: Peer) -> None:
         """Choose the buddy, and copy everything: a dead member's connections have only one copy left."""
         alive = {peer.address: peer for peer in self._peers if peer.is_connected}
         buddy = buddy_of(self.settings.own, alive)
-        self._buddy = None if buddy is None else alive[buddy]
-        self.start_over()
+        self._sender.buddy = None if buddy is None else alive[buddy]
+        self._copied_at, self._must_copy_all = math.inf, True
+        self._compare.set()
+        if changed.is_connected:
+            self._sender.catch_up(changed)
 
-    def _note_missed(self) -> None:
-        while self._recent:
-            ended, ended_at, opened = self._recent.popleft()
-            self._missed.add(ended, ended_at)
-            self._missed.discard(opened)  # an earlier end would delete their copies
-
-    async def _purge_repeatedly(self) -> None:
-        """Delete the entries of connections whose end a member has missed. It copies them on when it returns,
-        also to this node, so that is done twice."""
-        while True:
-            await self._purge.wait()
-            self._purge.clear()
-            with log.guard("deleting old copies"):
-                self._note_missed()  # first, since these may be older than what the table shows
-                await self._compare_closed()
-                await self._delete_missed()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(EXCHANGE_TIME):
-                        await self._purge.wait()
-                    continue  # the member is back already, or another has gone
-                await self._delete_missed()
-                if self._are_all_connected() and not self._purge.is_set():
-                    self._missed.clear()
-
-    async def _compare_closed(self) -> None:
-        """These connections may have ended unnoticed, and their ports may be in use on another node now."""
-        closed = await self._table.read_closed(self._virtual, MAX_MISSED)
-        for size, body in join_records(closed):
-            records = decode_records(size, body)
-            for record, ends in zip(records, extract_server_ends(records), strict=True):
-                if closed[record] < math.inf:  # rounded up: the last packet must not seem to follow the end
-                    self._missed.add([ends], self._loop.time() - max(closed[record] - 1, 0))
-            self._send_to_all(encode_records(Kind.FIND, extract_ends(records)))
-            await asyncio.sleep(PURGE_PAUSE)
-
-    async def _delete_missed(self) -> None:
-        self._note_missed()
-        for ended_at, size, body in self._missed.batches():
-            self._end_everywhere(size, body, max(self._loop.time() - ended_at, MIN_END_AGE))
-            await asyncio.sleep(PURGE_PAUSE)
-
-    async def _copy_repeatedly(self) -> None:
-        """Copy all connections when something changed, and those that are used here before their copies
-        expire."""
+    async def _compare_repeatedly(self) -> None:
+        """Send all connections when something may have been missed, and as a routine: the larger the table,
+        the less often, but before copies expire."""
+        interval = 0.0
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._table.timeouts.copy / 3):
-                    await self._copy_all.wait()
-            copies_too = self._copy_all.is_set()
-            self._copy_all.clear()
+                async with asyncio.timeout(min(interval, self._table.timeouts.copy / 3)):
+                    await self._compare.wait()
+            newest = math.inf if self._compare.is_set() else self._table.now() - SETTLE_TIME
+            copies_too, self._must_copy_all = self._must_copy_all, False
+            self._compare.clear()
+            started = time.thread_time()
             try:
-                await self._copy_table(copies_too=copies_too)
+                await self._send_table(newest, copies_too=copies_too)
                 self._copying.clear()
             except (KeepaliveError, OSError) as error:
                 problem = Problem(
@@ -327,17 +277,27 @@ class Replicator:
                 )
                 self._copying.report(problem, f"Session replication: {error}; trying again")
                 await asyncio.sleep(1)
-                self._copy_all.set()
+                self._must_copy_all = True
+                self._compare.set()
+            interval = max((time.thread_time() - started) / MAX_COMPARE_DUTY_CYCLE, MIN_COMPARE_INTERVAL)
 
-    async def _copy_table(self, *, copies_too: bool) -> None:
-        buddy = self._buddy
-        async for used, copies in self._table.read_all():
-            ours = select_destinations(used + copies if copies_too else used, self._virtual)
-            self._copy(self._pending.exclude_new(ours))
-            if buddy is not None:
-                await buddy.drain()
-        if copies_too and buddy is not None and not self._copy_all.is_set():
-            self._copied_at = self._loop.time()
+    async def _send_table(self, newest: float, *, copies_too: bool) -> None:
+        """Send the entries with stamps up to `newest`, and count all. Without `copies_too` copies are only
+        compared, since they would renew each other for ever."""
+        buddy, count, copy_count = self._sender.buddy, 0, 0
+        async for held in self._table.read_all():
+            ours = select_destinations(held, self._virtual)
+            count += len(ours)
+            copy_count += sum(held[record].is_copy for record in ours)
+            kept = dict(self._keeper.select_current({r: held[r] for r in ours if held[r].stamp <= newest}))
+            if not copies_too:
+                self._sender.show({record: kept.pop(record) for record in list(kept) if held[record].is_copy})
+            self._copy(kept)
+            for peer in self._peers:
+                await peer.drain()
+        self._used, self._copies = count - copy_count, copy_count
+        if copies_too and buddy is not None and not self._must_copy_all:
+            self._copied_at = self._table.now()
             buddy.ping()
 
     async def _retry_repeatedly(self) -> None:
@@ -348,20 +308,7 @@ class Replicator:
                 self._refused -= some
                 with log.guard("copying connections"):
                     self._copy_again(some)
-                self._copied_at = max(self._copied_at, self._loop.time())
-
-    async def _count_repeatedly(self) -> None:
-        """Count the connections for the status; the larger the table, the less often."""
-        while True:
-            started = time.thread_time()
-            used_count = copy_count = 0
-            with contextlib.suppress(KeepaliveError, OSError):  # `_copy_repeatedly` logs the same errors
-                async for used, copies in self._table.read_all():
-                    used_count += len(select_destinations(used, self._virtual))
-                    copy_count += len(select_destinations(copies, self._virtual))
-                self._used, self._copies = used_count, copy_count
-            interval = (time.thread_time() - started) / MAX_COUNT_DUTY_CYCLE
-            await asyncio.sleep(min(max(interval, MIN_COUNT_INTERVAL), MAX_COUNT_INTERVAL))
+                self._copied_at = max(self._copied_at, self._table.now())
 
     # ------------------------------------------------------------ unknown packets
 
@@ -369,34 +316,37 @@ class Replicator:
         """Ask all members for the connections of packets that are unknown here."""
         packets = self._table.read_packets()
         self.counters["unknown_packets"] += len(packets)
-        self._send_to_all(encode_records(Kind.FIND, packets))
+        self._sender.broadcast(encode_records(Kind.FIND, packets))
 
     def _ask_for_resets(self) -> None:
-        resets, now = self._table.read_resets(), self._loop.time()
+        resets, now = self._table.read_resets(), self._table.now()
         self._resets.append((now, resets))
         while self._resets[0][0] < now - RESET_TIME:
             self._resets.popleft()
-        self._send_to_all(encode_records(Kind.FIND, resets))
+        self._sender.broadcast(encode_records(Kind.FIND, resets))
 
-    def _on_entries(self, peer: Peer, kind: Kind, size: int, body: bytes) -> None:
+    def _on_entries(self, peer: Peer, kind: Kind, size: int, body: bytes, stamps: bytes) -> None:
         """Take an answer of a member. Connections that it found are used here from now on. Raises
         ValueError, KeyError if it is malformed."""
         if kind is Kind.OFFSETS:
             self._table.expect_offsets(size, body)
         elif kind is Kind.OURS:
-            self._keeper.add(size, body)
+            self._keeper.add(size, decode_stamped(size, body, stamps, peer.offset))
         elif kind is Kind.REFUSED:
-            if body and keeps_copies(body[0], is_buddy=peer is self._buddy):
+            if body and keeps_copies(body[0], is_buddy=peer is self._sender.buddy):
                 self._refused.update(decode_ends(size, body))
-        elif found := self._keeper.add(size, body)[0]:
-            self.counters["found"] += found
-            records = decode_records(size, body)
-            if peer is not self._buddy:
-                self._copy(list(filter(is_open, records)))
-            self._repeat_resets({*extract_ends(records), *extract_server_ends(records)})
+        else:
+            self._on_found(peer, size, decode_stamped(size, body, stamps, peer.offset))
+
+    def _on_found(self, peer: Peer, size: int, found: Stamped) -> None:
+        if created := self._keeper.add(size, found, is_needed=True)[0]:
+            self.counters["found"] += created
+            if peer is not self._sender.buddy:
+                self._copy({record: stamp for record, stamp in found.items() if is_open(record)})
+            self._repeat_resets({*extract_ends(found), *extract_server_ends(found)})
 
     def _repeat_resets(self, found: set[Ends]) -> None:
-        recent = (resets for at, resets in self._resets if at >= self._loop.time() - RESET_TIME)
+        recent = (resets for at, resets in self._resets if at >= self._table.now() - RESET_TIME)
         try:
             send_resets([(ends, resets.pop(ends)) for resets in recent for ends in resets.keys() & found])
         except OSError as error:

@@ -7,8 +7,8 @@
   taken where they have the server's ends. The RST is also noted in a set, for a replicator that starts later:
   an entry that sees one direction doubts it, and stays established.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
-  The SYN is reported too, and dropped if the entry has another node's local address: no node would see the
-  whole handshake, so none would copy the connection. We delete that entry, and the next SYN makes a new one.
+  The SYN is reported and noted too, and dropped if the entry has another node's local address: no node would
+  see the whole handshake and copy the connection. We delete that entry, and the next SYN makes a new one.
 - A packet that belongs to no known connection is dropped for WAIT_TIME and reported, so that we can fetch the
   connection from another node. If nobody knows it, later packets pass, and the sender gets a RST as usual.
   They are known by their sequence number, since the next connection with the same ports needs asking, too.
@@ -38,10 +38,10 @@ UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = range(
 )  # of nfnetlink_log
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
-HEARTBEAT_PORT: Final = 9  # of UDP, on the loopback interface: "discard"
+HEARTBEAT_MARK: Final = 0x6B700052
 HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
 AWAY_TIME: Final = 600  # s after which it is not waited for any longer
-RESET_TIME: Final = 30  # s for which a client's RST is noted
+RESET_TIME: Final = 30  # s for which a client's RST or SYN is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
@@ -52,9 +52,9 @@ HOOKS: Final = {
     "prerouting": Hook("filter", objects.PREROUTING, -150),
 }
 RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
+REOPENED: Final = {family: f"reopened{DIGIT[family]}" for family in Family}  # likewise
 ASKED: Final = {family: f"asked{DIGIT[family]}" for family in Family}  # sets of segments
 TCP: Final = rule.of_protocol(Protocol.TCP)
-LOOPBACK: Final = 1  # its index in each namespace
 FAMILY: Final = rule.FAMILY._replace(type=rule.TYPE_FAMILY)
 LIMIT: Final = rule.within_rate(MAX_REPORTS)
 
@@ -81,6 +81,7 @@ def table(settings: Settings) -> Objects:
         "reopened": [
             rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
             LIMIT + rule.log_to(SYN_GROUP),
+            *(_add_notes(built, family, name) for family, name in REOPENED.items()),
             *_drop_guests(settings),
         ],
         "prerouting": [
@@ -95,7 +96,9 @@ def table(settings: Settings) -> Objects:
         "ask": [ask, rule.DROP],
         "unknown": [],
         "unknown_reset": [],
-        "note_reset": [_add_resets(built, family) for family in Family],
+        "note_reset": [_add_notes(built, family, name) for family, name in RESETS.items()],
+        # No packet gets here. The kernel gives entries room for labels only while a rule sets one.
+        "labels": [rule.store(rule.LABELS, bytes(15) + b"\x80")],
     }
     for family in Family:
         for is_ours in _add_services(built, family, settings):
@@ -148,15 +151,14 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
     return [*matches[1:], *map(rule.goes_to, local)]
 
 
-def _add_resets(built: Objects, family: Family) -> bytes:
-    ends, name = rule.ENDS[family], RESETS[family]
+def _add_notes(built: Objects, family: Family, name: str) -> bytes:
+    ends = rule.ENDS[family]
     built.sets[name] = Set(ends, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
     return rule.only(family, Protocol.TCP) + rule.load(*ends[2:], *ends[:2]) + rule.keep_in(name, RESET_TIME)
 
 
 def _add_heartbeat(built: Objects) -> bytes:
-    beat = rule.has_number(rule.INPUT_INTERFACE, LOOPBACK) + rule.of_protocol(Protocol.UDP)
-    beat += rule.load(rule.DESTINATION_PORT) + rule.compare(HEARTBEAT_PORT.to_bytes(2))
+    beat = rule.has_number(rule.MARK, HEARTBEAT_MARK)
     for name, seconds in (("running", HEARTBEAT_TIME), ("expected", AWAY_TIME)):
         built.sets[name] = Set((FAMILY,), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
         beat += rule.load(FAMILY) + rule.keep_in(name, seconds)

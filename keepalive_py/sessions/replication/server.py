@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import ssl
 import struct
+import time
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
+from keepalive_py.sessions.replication import earlier_releases
+from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.journal import Report
 from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
+    END,
     TIME,
+    TIMES,
     VERSION,
     Kind,
     Settings,
     decode_addresses,
+    decode_ends,
+    decode_stamped,
     encode,
     encode_records,
 )
@@ -34,17 +41,23 @@ IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does 
 
 
 class ReplicationServer:
-    """Counts in `counters` what it received and answered."""
+    """Counts in `counters` what it received and answered. `on_compare` has to send all connections."""
 
     def __init__(
-        self, settings: Settings, tls: ssl.SSLContext | None, keeper: Keeper, counters: Counter[str]
+        self,
+        settings: Settings,
+        tls: ssl.SSLContext | None,
+        keeper: Keeper,
+        counters: Counter[str],
+        on_compare: Callable[[], None],
     ) -> None:
         self._settings = settings
         self._tls = tls
+        self._on_compare = on_compare
         self._keeper = keeper
         self._counters = counters
         self._server: asyncio.Server | None = None
-        self._writers: set[asyncio.StreamWriter] = set()
+        self._writers: list[asyncio.StreamWriter] = []
         self._listing = asyncio.Lock()  # the table is read for one member at a time
 
     async def start(self) -> None:
@@ -64,10 +77,10 @@ class ReplicationServer:
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
         pools = Condition()  # a member connects anew when its settings change
-        self._writers.add(writer)
+        self._writers.append(writer)
         try:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
-                async for kind, size, body in read_messages(reader):
+                async for kind, size, body, stamps in read_messages(reader):
                     timeout.reschedule(asyncio.get_running_loop().time() + IDLE_TIMEOUT)
                     if kind == Kind.HELLO and not self._check_hello(member, size, body, pools):
                         return
@@ -75,7 +88,7 @@ class ReplicationServer:
                         addresses = decode_addresses(size, body)
                         answers.add(asyncio.create_task(self._send_entries_of(addresses, size, writer)))
                     else:
-                        writer.writelines(self._answer(kind, size, body))
+                        writer.writelines(self._answer(kind, size, body, stamps))
                         await writer.drain()
                         await asyncio.sleep(0)  # `drain` does not, and many messages may have been received
         except OSError:  # also TimeoutError
@@ -86,7 +99,7 @@ class ReplicationServer:
             )
         finally:
             pools.forget()
-            self._writers.discard(writer)
+            self._writers.remove(writer)
             writer.transport.abort()
             await cancel_and_wait(answers)
 
@@ -106,30 +119,36 @@ class ReplicationServer:
             condition.report(problem, f"{member} {what}", peer=member)
         return version == VERSION
 
-    def _answer(self, kind: int, size: int, body: bytes) -> Iterable[bytes]:
+    def _answer(self, kind: int, size: int, body: bytes, stamps: bytes) -> Iterable[bytes]:
         """Raise ValueError, KeyError, struct.error if the message is malformed."""
+        now = self._keeper.table.now()
         if kind == Kind.HELLO:
-            return [encode(Kind.WELCOME)]
+            return [encode(Kind.WELCOME, 0, TIMES.pack(now, time.time()))]
         if kind == Kind.PING:
-            return [encode(Kind.PONG, 0, body)]
+            return [encode(Kind.CLOCK, 0, body + TIME.pack(now)), encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
             found = self._keeper.find(size, body)
             self._counters["answered"] += len(found)
             return encode_connections(self._keeper.table, self._settings, Kind.FOUND, found)
         if kind in (Kind.COPY, Kind.OPENED):
-            created, refused = self._keeper.add(size, body, are_new=kind == Kind.OPENED)
+            if kind == Kind.OPENED:  # from an earlier release, which has held them back
+                stamps = TIME.pack(now - self._settings.copy_after)
+            created, refused = self._keeper.add(size, decode_stamped(size, body, stamps))
             self._counters["received"] += created
             return encode_records(Kind.REFUSED, extract_server_ends(refused))
         if kind == Kind.OFFSETS:
             self._keeper.table.expect_offsets(size, body)
-        elif kind == Kind.ENDED:
-            self._keeper.end(size, body)
-        elif kind == Kind.ENDED_BEFORE:
-            self._keeper.forget_idle(size, body[TIME.size :], TIME.unpack_from(body)[0])
+        elif kind == Kind.HELD:
+            self._keeper.compare(size, decode_stamped(size, body, stamps))
+        elif kind == Kind.OVER:
+            *times, is_certain = END.unpack_from(body)
+            self._keeper.journal.add(Report(decode_ends(size, body[END.size :]), End(*times), is_certain))
         elif kind == Kind.LOST:
             self._keeper.renew(size, body)
-        elif kind == Kind.STALE:
-            self._keeper.forget_idle(size, body, math.inf)
+        elif kind == Kind.COMPARE:
+            self._on_compare()
+        elif kind in earlier_releases.REPORTS:
+            self._keeper.forget(earlier_releases.decode_report(kind, size, body, now))
         return ()
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
@@ -138,14 +157,14 @@ class ReplicationServer:
         table = self._keeper.table
         try:
             async with self._listing:
-                async for used, copies in table.read_all():
-                    flows = ((record, decode_flow(record)) for record in used + copies)
-                    records = (
-                        record
+                async for held in table.read_all():
+                    flows = ((record, decode_flow(record)) for record in held)
+                    records = {
+                        record: held[record].stamp
                         for record, flow in flows
                         if len(flow.local) == size
                         and (flow.local in addresses or flow.protocol == Protocol.UDP)
-                    )
+                    }
                     writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
                     await writer.drain()
             writer.write(encode(Kind.OURS_COMPLETE))

@@ -9,11 +9,12 @@ import math
 import os
 import socket
 import struct
-from collections.abc import AsyncIterator, Container, Iterator, Sequence
+import time
+from collections.abc import AsyncIterator, Container, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from keepalive_py.kernel.codecs import conntrack, conntrack_offsets, nflog
+from keepalive_py.kernel.codecs import conntrack, conntrack_offsets, conntrack_times, nflog
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
@@ -32,7 +33,7 @@ from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel.raw_tcp import attach
-from keepalive_py.net import Protocol
+from keepalive_py.net import Family, Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication import rules
@@ -41,8 +42,13 @@ from keepalive_py.sessions.replication.holdings import (
     CLOSING_STATES,
     ESTABLISHED,
     OPEN_STATES,
+    UNKNOWN,
+    Entries,
+    Entry,
+    Stamped,
     Timeouts,
 )
+from keepalive_py.sessions.replication.messages import group_records
 from keepalive_py.sessions.replication.pending import Events
 from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.system.conditions import Condition
@@ -56,6 +62,7 @@ ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 REFUSAL_TIME: Final = 10.0  # s; a member offers a refused copy again much sooner
+EXPIRY_ERROR: Final = 2  # s: both the time that is left and the label are rounded
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
 
@@ -85,6 +92,10 @@ class ConnectionTable:
         for each in (self._socket, self._events, *logs):
             each.close()
 
+    def now(self) -> float:
+        """Return the time of stamps. Its clock lasts as long as the table, and cannot be set."""
+        return time.monotonic()
+
     def end_reports(self) -> None:
         """Have the kernel deliver the packets that it holds back for ENDED_DELAY, and report no more."""
         self._ended.send(nflog.unbind(rules.ENDED_GROUP))
@@ -99,7 +110,7 @@ class ConnectionTable:
         abandoned: list[Ends] = []
         lost: list[Ends] = []
         deleted: list[Ends] = []
-        expired: list[Ends] = []
+        expired: list[tuple[int, list[Ends]]] = []
         by_state = {0: abandoned, ESTABLISHED: lost, DELETED: deleted}  # of an entry that is gone
         queues = (self._ended, self._reset, self._events)
         overflows = sum(each.overflows for each in queues)
@@ -114,15 +125,15 @@ class ConnectionTable:
                     opened += select_destinations(records, virtual)
                 elif is_end:
                     ends = extract_server_ends(select_destinations(records, virtual))
-                    if records[0][0] != Protocol.UDP:
-                        by_state.get(state, expired).extend(ends)
-                    else:  # a flow also expires on a node from which it has moved away
+                    if records[0][0] == Protocol.UDP:  # it also expires on a node from which it has moved
                         abandoned += ends
                         lost += () if state == DELETED else ends
-        if expired:  # a SYN removes the closed entry of its ports
-            abandoned += set(expired).difference(extract_server_ends(opened))
+                    elif state in by_state:
+                        by_state[state] += ends
+                    else:
+                        expired.append((self.timeouts.tcp.get(state, 0), ends))
         has_overflowed = sum(each.overflows for each in queues) > overflows
-        return Events(opened, closed, abandoned, lost, deleted), has_overflowed
+        return Events(opened, closed, abandoned, lost, deleted, expired), has_overflowed
 
     def read_packets(self) -> set[Ends]:
         """Return the ends of packets that belong to no known connection."""
@@ -136,67 +147,69 @@ class ConnectionTable:
         """Return the sequence numbers of resets that conntrack has not accepted."""
         return nflog.decode_sequences(self.resets.read_batch(LOG_BATCH_SIZE))
 
-    def read_doubted_resets(self) -> Iterator[tuple[Ends, float]]:
-        """Yield the server's ends of established entries whose last packet was a client's RST, with its age.
-        That shows only until they are prolonged. Raises KernelError, OSError."""
+    def read_noted(self, sets: Mapping[Family, str]) -> Iterator[tuple[Ends, float]]:
+        """Yield the server's ends and the time of the packets that the rules have noted in these sets, also
+        while no replicator ran. Raises KernelError, OSError."""
         with contextlib.closing(NamedTable(rules.NAME)) as kernel:
-            for family, name in rules.RESETS.items():
-                size = LENGTH[family]
+            for family, name in sets.items():
+                size, oldest = LENGTH[family], self.now() - rules.RESET_TIME
                 key, layout = struct.Struct(f"!{size}sH2x{size}sH2x"), ENDS_RECORDS[size]
-                ages = {
-                    layout.pack(Protocol.TCP, *key.unpack(each)): rules.RESET_TIME - left / 1000
-                    for each, left in kernel.expirations(name)
-                }
-                found = self.find(size, b"".join(ages))
-                for ends, (record, left) in zip(extract_server_ends(found), found.items(), strict=True):
-                    if ends in ages and self.timeouts.has_doubted_reset(record, left, ages[ends]):
-                        yield ends, ages[ends]
+                for each, left in kernel.expirations(name):
+                    yield layout.pack(Protocol.TCP, *key.unpack(each)), oldest + left / 1000
 
-    async def read_all(self) -> AsyncIterator[tuple[list[Record], list[Record]]]:
-        """Yield the established connections in batches: those that are used here, and copies. Other tasks run
-        in between. Raises KernelError."""
+    async def read_all(self) -> AsyncIterator[Entries]:
+        """Yield the established connections in batches. Other tasks run in between. Raises KernelError."""
         self.timeouts = _read_timeouts()
-        used: list[Record] = []
-        copies: list[Record] = []
+        held: dict[Record, Entry] = {}
         for number, view in enumerate(sessions.entries(), 1):
-            record, timeout = _decode(view, OPEN_STATES)
+            record, left = _decode(view, OPEN_STATES)
             if record:
-                is_sending = timeout <= self.timeouts.unacknowledged and conntrack.has_seen_packets(view)
-                (used if is_sending or self.timeouts.is_used(record, timeout) else copies).append(record)
+                held[record] = self._describe(view, record, left, self.now())
             if not number % ENTRY_BATCH_SIZE:
-                if used or copies:  # before other tasks can learn of their end
-                    yield used, copies
-                    used, copies = [], []
+                if held:
+                    yield held
+                    held = {}
                 await asyncio.sleep(0)
-        yield used, copies
+        yield held
 
-    async def read_closed(self, virtual: Container[bytes], limit: int) -> dict[Record, float]:
-        """Return the closing connections to these addresses that the kernel still has, each with the seconds
-        since its end; infinity if the server may go on. Other tasks run in between. Raises KernelError."""
-        closed: dict[Record, float] = {}
-        for number, view in enumerate(sessions.entries(), 1):
-            record, timeout = _decode(view, CLOSING_STATES)
-            if record and len(closed) < limit and select_destinations([record], virtual):
-                has_ended = record[-1] in CLOSED_STATES or conntrack.has_server_closed_first(view)
-                closed[record] = self.timeouts.idle_time(record, timeout) if has_ended else math.inf
-            if not number % ENTRY_BATCH_SIZE:
-                await asyncio.sleep(0)
-        return closed
+    def find(self, size: int, ends: bytes) -> dict[Record, Entry]:
+        """Return the connections to which packets with these ends belong. Raises ValueError, KeyError if the
+        ends are malformed."""
+        held, now = {}, self.now()
+        for _, answer in self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size):
+            if answer.type != NLMSG_ERROR:
+                record, left = _decode(view := answer.payload[NETFILTER.size :])
+                if record:
+                    held[record] = self._describe(view, record, left, now)
+        return held
 
-    def find(self, size: int, ends: bytes) -> dict[Record, int]:
-        """Return the connections to which packets with these ends belong, with their timeouts. Raises
-        ValueError, KeyError if the ends are malformed."""
-        answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
-        entries = (
-            _decode(answer.payload[NETFILTER.size :]) for _, answer in answers if answer.type != NLMSG_ERROR
+    def _describe(self, view: memoryview, record: Record, left: int, now: float) -> Entry:
+        """A packet sets the timeout anew, so a copy is an entry that still expires when its label says. The
+        copies of earlier releases have no label, and their connections no start."""
+        start, expiry, stamp = conntrack_times.decode(view)
+        state, is_tcp = record[-1], record[0] == Protocol.TCP
+        has_ended = state not in OPEN_STATES and (
+            state in CLOSED_STATES or conntrack.has_server_closed_first(view)
         )
-        return {record: timeout for record, timeout in entries if record}
+        if (expiry and abs(now + left - expiry) < EXPIRY_ERROR) or (
+            state == ESTABLISHED and left <= self.timeouts.copy and not conntrack.has_seen_packets(view)
+        ):
+            return Entry(stamp or UNKNOWN, True, UNKNOWN, has_ended)
+        last_packet = now - self.timeouts.idle_time(record, left) if is_tcp else math.inf
+        if start and (age := time.time() - start) >= 0:  # else the time of day was set back
+            stamp = self.now() - age
+        elif stamp in (0, UNKNOWN):  # any time in its life is later than the last use of its ports
+            stamp = last_packet - 1 if is_tcp else UNKNOWN
+        return Entry(stamp, False, last_packet, has_ended)
 
-    def create(self, size: int, records: bytes) -> tuple[list[Record], list[Record]]:
+    def create(
+        self, size: int, records: bytes, stamps: Sequence[float] = ()
+    ) -> tuple[list[Record], list[Record]]:
         """Create copies. Return the connections whose ends are taken, and others that the kernel has
         refused. Raises ValueError, KeyError if the records are malformed."""
         length, timeout = RECORDS[size].size, self.timeouts.copy
-        answers = self._request(partial(changes.create, size=size, timeout=timeout), records, length)
+        create = partial(changes.create, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
+        answers = self._request(create, records, length, stamps)
         errors = {i: outcome(message).errno for i, message in answers}
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
@@ -234,11 +247,18 @@ class ConnectionTable:
                 self._socket.send(conntrack_offsets.assign(ends, offsets, size, self._socket.reserve(1)))
         self._socket.drain()
 
-    def prolong(self, size: int, records: bytes) -> None:
+    def prolong(self, size: int, records: bytes, stamps: Sequence[float]) -> None:
         """Give these copies their full time again."""
-        prolong = partial(changes.prolong, size=size, timeout=self.timeouts.copy)
-        for _ in self._request(prolong, records, RECORDS[size].size):
-            pass  # an entry that has ended meanwhile
+        timeout = self.timeouts.copy
+        prolong = partial(changes.prolong, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
+        for _ in self._request(prolong, records, RECORDS[size].size, stamps):
+            pass  # an entry that has ended meanwhile, or has no room for labels
+
+    def restamp(self, stamped: Stamped) -> None:
+        for size, records in group_records(stamped):
+            restamp, stamps = partial(changes.restamp, size=size), [stamped[each] for each in records]
+            for _ in self._request(restamp, b"".join(records), RECORDS[size].size, stamps):
+                pass  # as in `prolong`
 
     def delete(self, size: int, ends: bytes) -> None:
         """Delete the connections to which packets with these ends belong. Raises ValueError, KeyError if the
@@ -246,7 +266,9 @@ class ConnectionTable:
         for _ in self._request(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size):
             pass  # an entry that has ended already
 
-    def _request(self, encode: partial[bytes], records: bytes, length: int) -> Iterator[tuple[int, Message]]:
+    def _request(
+        self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()
+    ) -> Iterator[tuple[int, Message]]:
         """Send a request for each record of this length, and yield each answer with the index of its record.
         Changes that succeed have none."""
         size = MAX_REQUESTS * length
@@ -254,7 +276,8 @@ class ConnectionTable:
             part = records[start : start + size]
             count = len(part) // length
             first = self._socket.reserve(count)
-            self._socket.send(encode(part, sequence=first))
+            labels = {"stamps": stamps[start // length :][:count]} if stamps else {}
+            self._socket.send(encode(part, sequence=first, **labels))
             for message in self._socket.notifications():
                 if message is not None and first <= message.sequence < first + count:
                     yield start // length + message.sequence - first, message

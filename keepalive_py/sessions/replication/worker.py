@@ -16,8 +16,8 @@ from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_de
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.heartbeat import Heartbeat
+from keepalive_py.sessions.replication.journal import Journal
 from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop, join_records
-from keepalive_py.sessions.replication.pending import MissedEnds
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -27,6 +27,8 @@ from keepalive_py.system.worker import Channel, run_worker
 STATUS_INTERVAL: Final = 0.5  # s
 # A node may see one direction of a connection, so its TCP windows cannot be checked.
 BE_LIBERAL: Final = "netfilter/nf_conntrack_tcp_be_liberal"
+# The start of an entry is the stamp of its connection.
+TIMESTAMPS: Final = "netfilter/nf_conntrack_timestamp"
 # IPVS passes its connections to conntrack. This stays enabled, because FULLNAT may have come to need it.
 TRACKING: Final = "ipv4/vs/conntrack"
 
@@ -35,10 +37,12 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     """Follow the main process until it ends or sends Stop."""
     condition = Condition()
     settings: Settings | None = None
-    missed = MissedEnds()
+    journal = Journal()
     while isinstance(message := await messages.get(), Settings):
         settings = message
-        await condition.keep(partial(replicate, channel, settings, missed, condition.clear), OFF, waits=False)
+        await condition.keep(
+            partial(replicate, channel, settings, journal, condition.clear), OFF, waits=False
+        )
         gc.collect()  # the last replicator has cycles, and buffers of megabytes
     await condition.end()
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
@@ -50,7 +54,7 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
 
 
 async def replicate(
-    channel: Channel, settings: Settings, missed: MissedEnds, on_started: Callable[[], None]
+    channel: Channel, settings: Settings, journal: Journal, on_started: Callable[[], None]
 ) -> None:
     """Replicate with these settings until the task is cancelled. Raises KeepaliveError, OSError."""
     try:
@@ -58,12 +62,12 @@ async def replicate(
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
             kernel.keep(rules.table(settings))  # which loads conntrack, too
             switches = stack.enter_context(contextlib.closing(sysctls.SysctlKeeper()))
-            switches.switch_on(BE_LIBERAL, *([TRACKING] if is_ipvs_loaded() else []))
+            switches.switch_on(BE_LIBERAL, *filter(sysctls.read, (TIMESTAMPS, TRACKING)))
             for error in switches.errors.values():
                 raise error
             switches.watch()
             replicator = Replicator(
-                settings, stack.enter_context(contextlib.closing(ConnectionTable())), missed
+                settings, stack.enter_context(contextlib.closing(ConnectionTable())), journal
             )
             heartbeat = stack.enter_context(contextlib.closing(Heartbeat()))
             try:
@@ -88,15 +92,11 @@ async def replicate(
         raise
 
 
-def is_ipvs_loaded() -> bool:
-    return bool(sysctls.read(TRACKING))
-
-
 async def delete_connections(virtual: Collection[bytes]) -> None:
     """Delete the connections to these addresses. Raises KeepaliveError, OSError."""
     with contextlib.closing(ConnectionTable()) as table:
-        async for used, copies in table.read_all():
-            ends = extract_ends(select_destinations(used + copies, virtual))
+        async for held in table.read_all():
+            ends = extract_ends(select_destinations(held, virtual))
             for size, records in join_records(ends):
                 table.delete(size, records)
 

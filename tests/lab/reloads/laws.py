@@ -32,7 +32,7 @@ TIMED = re.compile(
 # What stays after its keyword: files of a state directory, the pid file of the checks as in keepalived, and
 # the rules for connections that began with a SYN cookie, but not the choice of new ones.
 LEFT = re.compile(r"file (/var/lib|/run/bgp|/run/checkers)|^nft \w+ \w+_syn_proxy (?!set|element)")
-LIVE = re.compile(r"nf_conntrack_tcp_be_liberal")  # connections that came from other nodes need it
+LIVE = re.compile(r"nf_conntrack_(tcp_be_liberal|timestamp)")  # replicated connections need them
 # They look up every packet while the kernel has a connection of ours from before an allow list barred us.
 CUT_OFF = re.compile(r"^nft inet keepalive_py_access\w* (chain|rules) before_(nat|proxy|ipvs)$")
 RUNS = int(os.environ.get("KEEPALIVE_RUNS", "3"))  # 1 shows each difference at once

@@ -1,22 +1,17 @@
 """What must hold after each operation. The functions yield what does not."""
 
-import math
 import re
 import time
 from collections import Counter
 
-from keepalive_py.sessions.kernel import MAX_COPY_TIME
+from lab.soak.excuses import Excuse
 from lab.soak.guide import NODES, SWITCHES
 from lab.soak.operations import OPERATIONS, WITNESS
 from lab.soak.site import LOG, RANGE, SHOP, STATE, VIP
 
-MAX_YOUTH = 0.6  # s: a connection that is older survives its node
-MAX_UDP_YOUTH = 3.5  # s: conntrack waits 2 s and for the next datagram
-MAX_UDP_PAUSE = 0.65  # s between two datagrams
 FORGET_TIME = 5.0  # s after its end by which no node has a connection
-LINGER_TIME = 3.0  # s for which only the node that saw an end knows of it
-CLOSE_TIME = 10.0  # s for which conntrack keeps an entry after a reset
-RENEWAL_TIME = 0.6  # s until a copy is back that a late report about the port's last use has deleted
+RENEWAL_TIME = 0.6  # s until a copy is back that IPVS has dropped with the last use of its port
+COPY_TIME = 10.0  # s for which a node that is connected to all members may say that copies are missing
 MAX_GROWTH = 1.05  # of memory, between the second and the last quarter of a run
 VERSIONS, MAX_VERSION_KEYS = "/keepalive_py_versions/", 100  # the history in etcd: two keys for each of 50
 
@@ -40,80 +35,46 @@ def unsettled(site):
             yield f"node{n} has {found} in the kernel, not {site.services()}"
 
 
-def wrong_holdings(site, traffic, turns):
-    """Each open connection is on two nodes, and a closed one on none."""
+def lacks_copies(site, n):
+    replication = site.status(n).get("session_replication")
+    members = replication["members"].values() if replication else ()
+    return bool(members) and all(each["is_connected"] for each in members) and not replication["can_stop"]
+
+
+def wrong_holdings(site, traffic, excuses):
+    """Each open connection is on two nodes with the same server, and a closed one on none."""
     before, connections = time.time(), dict(traffic.latest)
     held = {n: site.established(n) for n in NODES}
     for port, each in connections.items():
         entries = {n: held[n][port] for n in NODES if port in held[n]}
         if each is not traffic.latest[port] or each.kind in ("udp", "unused") or each.error:
             continue
-        is_busy = not each.ended and each.began < before - FORGET_TIME and each.answered > before - 1
-        if is_busy and len(entries) < 2 and not any(has_ended_it(turn, each) for turn in turns[-5:]):
-            time.sleep(RENEWAL_TIME)
-            holders = [n for n in NODES if port in site.established(n)]
-            if len(holders) < 2 and not each.ended:
-                yield f"only {holders} hold the open {each}"
-        for n, entry in entries.items() if 0 < each.ended < before - FORGET_TIME else ():
-            history = traffic.history[port]
-            next_uses = [*(later.began for later in history[1:]), math.inf]
-            if not any(may_be_left(*pair, entry, turns) for pair in zip(history, next_uses, strict=False)):
-                yield f"node{n} holds the closed {each} {entry}"
+        if not each.ended and each.began < before - FORGET_TIME and each.answered > before - 1:
+            astray = [n for n in entries if server_of(entries[n]) != each.server]
+            yield from (f"node{n} would send the open {each} to {entries[n]}" for n in astray)
+            if len(entries) < 2 and not excuses.covers_missing_copy(each):
+                if site.dataplane == "ipvs":
+                    time.sleep(RENEWAL_TIME)
+                    entries = [n for n in NODES if port in site.established(n)]
+                if len(entries) < 2 and not each.ended:
+                    yield f"only {list(entries)} hold the open {each}"
+                else:
+                    excuses.use(Excuse.DROPPED_BY_IPVS, each)
+        elif 0 < each.ended < before - FORGET_TIME:
+            for n, entry in entries.items():
+                uses = [use for use in traffic.history[port] if use.server in (0, server_of(entry))]
+                if not any(excuses.covers_entry(use, entry, before) for use in uses):
+                    yield f"node{n} holds {entry} after {'; '.join(map(str, traffic.history[port]))}"
 
 
-def has_ended_it(turn, connection):
-    """A connection can outlive the removal of its server, by a copy on a node that removes it later."""
-    has_met_it = connection.began < turn.ended and turn.began < (connection.ended or math.inf)
-    return (has_met_it and connection.server in turn.lost_servers) or may_cost(turn, connection)
-
-
-def may_be_left(connection, next_use, entry, turns):
-    """A lost connection has no end, and an end is lost with a node that has not told the others yet. Its next
-    daemon finds the end in the kernel, unless the port was used again by then."""
-    is_copy = int(entry.split()[2]) <= MAX_COPY_TIME
-    removals = (turn for turn in turns if turn.lost_servers)
-    if connection.error or (is_copy and any(has_ended_it(turn, connection) for turn in removals)):
-        return True  # a client that only sends its reset does not notice the loss of its server
-    is_delayed = any(turn.delays_ends and turn.began < connection.ended < turn.ended for turn in turns)
-    if is_delayed and time.time() < connection.ended + CLOSE_TIME + FORGET_TIME:
-        return True
-    return any(
-        (turn.died_at or (turn.misses_ends and (is_copy or next_use < turn.ended)))
-        and turn.began - LINGER_TIME < connection.ended < turn.ended
-        for turn in turns
-    )
+def server_of(entry):
+    return int(re.search(r"src=10\.3\.0\.1(\d)", entry)[1])
 
 
 def wrong_verdicts(site, n, address):
     verdict = site.node[n].shell(f"keepalive-ctl doctor {address}:80 2>&1 || true")
     if not verdict.startswith("OK"):
         yield f"the doctor on node{n} says {verdict}"
-
-
-def may_cost(turn, connection):
-    """Return whether an operation has to lose this connection."""
-    silent_since = connection.answered or connection.began
-    if turn.began > (connection.ended or time.time()) or (turn.ended and turn.ended < silent_since):
-        return False
-    if {connection.server, (connection.server, connection.kind)} & turn.lost_servers:
-        return True
-    if (
-        turn.spares_new
-        and connection.kind != "udp"
-        and re.search("Refused|Errno 11[13]|Timeout", connection.error)
-    ):
-        return False
-    if turn.lost_servers and not connection.server and "Connect call failed" in connection.error:
-        return True  # by the dead server
-    youth = MAX_UDP_YOUTH if connection.kind == "udp" else MAX_YOUTH
-    if turn.died_at and connection.began > turn.died_at - youth:
-        return True
-    if turn.lost_servers or turn.moves:
-        # A flow notices the loss only when a datagram is answered again.
-        lost_at = connection.answered + MAX_UDP_PAUSE if connection.kind == "udp" else connection.ended
-        is_young = not connection.server or (connection.ended and lost_at < connection.began + youth)
-        return is_young and connection.began > turn.began - youth
-    return False
 
 
 def wrong_logs(site):

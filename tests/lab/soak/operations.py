@@ -18,10 +18,9 @@ WITNESS = 1  # the node whose processes never end, so that a leak can show
 
 @dataclass
 class Turn:
-    """One operation on node `n` or server `r`. `lost_servers`: their connections end. `moves`: the switches
-    choose other nodes. `died_at`: from then on nobody could ask the node. `misses_ends`: its replication
-    paused, so copies may be left until they expire. `delays_ends`: they are left until the entry that saw a
-    reset expires. `spares_new`: no attempt to connect may fail."""
+    """One operation on node `n` or server `r`. `lost_servers`: their connections end. `died_at`: from then
+    on nobody could ask the node, which got packets until `withdrawn_at`. `misses_ends`: it could not report
+    them for a while. `loses_table`: nor can it find them in its kernel afterwards."""
 
     site: Site
     chance: random.Random
@@ -31,11 +30,10 @@ class Turn:
     began: float
     ended: float = 0.0
     lost_servers: set = field(default_factory=set)
-    moves: bool = False
     died_at: float = 0.0
+    withdrawn_at: float = 0.0
     misses_ends: bool = False
-    delays_ends: bool = False
-    spares_new: bool = False
+    loses_table: bool = False
 
     @property
     def node(self):
@@ -49,11 +47,12 @@ class Turn:
 
     def wait_attracting(self, *prefixes):
         """Wait until the switches send only these of the addresses that all nodes announce to this one."""
-        site, self.moves = self.site, True
+        site = self.site
         site.wait(
             lambda: site.attracted(self.n) & {VIP, SHOP, RANGE} == set(prefixes),
             lambda: f"only {prefixes} for node{self.n}, but {site.attracted(self.n)}",
         )
+        self.withdrawn_at = site.moves[-1]
         time.sleep(1)  # for the connections to move
 
     @contextlib.contextmanager
@@ -122,7 +121,6 @@ def change_local_addresses(turn):
     """Until the routing daemon has its new file, the answers to added addresses may go to any node."""
     text, four, eight = turn.node.path(OWN).read_text(), f"-10.200.{turn.n}.4", f"-10.200.{turn.n}.8"
     turn.node.write(OWN, text.replace(four, eight) if four in text else text.replace(eight, four))
-    turn.moves = True
     turn.ctl("reload")
     turn.wait_problem("export_mismatch")
     turn.node.shell("keepalive-ctl render bird >/etc/bird/bird.conf && birdc configure")
@@ -155,7 +153,7 @@ def drain_a_server(turn):
 
 @operation
 def kill_a_server(turn):
-    site, turn.lost_servers, turn.spares_new = turn.site, {turn.r}, True
+    site, turn.lost_servers = turn.site, {turn.r}
     site.server[turn.r].shell("systemctl kill --signal=KILL nginx; systemctl stop nginx")
     site.wait(lambda: turn.r not in site.kernel_services(turn.n)[VIP, 80], "the removal of the server")
     site.server[turn.r].shell("systemctl start nginx")
@@ -164,7 +162,7 @@ def kill_a_server(turn):
 @operation
 def restart_each_server(turn):
     """Without a drain. The next one follows when the checks have no objection to the last."""
-    site, turn.lost_servers, turn.spares_new = turn.site, set(SERVERS), True
+    site, turn.lost_servers = turn.site, set(SERVERS)
     for server in site.server.values():
         server.shell("systemctl stop nginx; sleep 0.5; systemctl start nginx; sleep 1")
         for n in NODES:
@@ -246,8 +244,8 @@ def drain_and_stop_a_node(turn):
 def lose_a_node(turn):
     """It falls silent, and comes back with an empty kernel."""
     with turn.new_daemon():
+        turn.died_at, turn.loses_table = time.time(), True
         turn.node.shell("printf 'qdisc add dev eth%d root pfifo limit 0\\n' 1 2 3 | tc -batch -")
-        turn.died_at = time.time()
         turn.node.shell(
             "systemctl kill --signal=KILL keepalive-py bird etcd; systemctl stop keepalive-py bird etcd"
         )
@@ -261,7 +259,7 @@ def lose_a_node(turn):
 @operation
 def switch_forwarding_off(turn):
     """A reset that the node does not forward is reported only when its entry expires."""
-    turn.delays_ends = True
+    turn.misses_ends = True
     turn.node.namespace.sysctl("net.ipv4.ip_forward", 0)
     turn.wait_attracting()
     turn.wait_problem("forwarding_off")
@@ -273,8 +271,8 @@ def lose_the_way_to_the_servers(turn):
     """Replication and etcd take the same way. The node removes the servers one by one, and meanwhile gives
     their flows of UDP to those that are left."""
     turn.lost_servers = {(server, "udp") for server in SERVERS}
+    turn.died_at, turn.misses_ends, turn.loses_table = time.time(), True, True
     turn.site.bridge.ip(f"link set node{turn.n} down")
-    turn.died_at = time.time()
     turn.wait_attracting()
     assert not turn.site.status(turn.n)["session_replication"]["can_stop"]
     turn.site.bridge.ip(f"link set node{turn.n} up")
@@ -282,7 +280,7 @@ def lose_the_way_to_the_servers(turn):
 
 @operation
 def lose_an_uplink(turn):
-    switch, turn.moves = turn.site.switch[turn.chance.choice(SWITCHES)], True
+    switch = turn.site.switch[turn.chance.choice(SWITCHES)]
     switch.namespace.ip(f"link set eth{turn.n} down")
     turn.wait_problem("uplink_not_up")
     time.sleep(1)
@@ -300,7 +298,7 @@ def restart_bird(turn):
 def flush_the_firewall(turn):
     """The status cannot tell when it is over: a table is missed only when it is put back."""
 
-    turn.moves = turn.misses_ends = True
+    turn.misses_ends = True
     turn.node.shell("nft flush ruleset")
     turn.site.wait(lambda: TABLE in turn.node.shell("nft list tables"), "the rules of replication")
 

@@ -5,6 +5,7 @@ import random
 import time
 
 from lab.soak import laws
+from lab.soak.excuses import Excuses
 from lab.soak.guide import NODES
 from lab.soak.operations import OPERATIONS, Turn
 from lab.soak.site import SHOP, VIP, Site
@@ -26,6 +27,7 @@ class Run:
         self.site, self.seed, self.chance = site, seed, random.Random(seed)
         self.operations = [each for each in OPERATIONS if not names or each.__name__ in names]
         self.turns, self.samples, self.wrong, self.judged = [], [], [], 0
+        self.excuses = Excuses(self.turns, site.moves)
 
     def say(self, text):
         print(f"{time.strftime('%T')} seed {self.seed}: {text}", flush=True)
@@ -48,6 +50,8 @@ class Run:
         self.traffic.finish()
         time.sleep(laws.FORGET_TIME + 0.1)
         self.judge_connections()
+        time.sleep(max(self.excuses.healed_at - time.time(), 0))
+        self.judge_connections()
         self.note([*laws.wrong_logs(self.site), *laws.growth(self.samples)])
         self.summarize()
         return self.wrong
@@ -65,23 +69,33 @@ class Run:
         self.samples.append(laws.resources(self.site))
 
     def settle(self):
-        site = self.site
-        site.wait(lambda: not any(laws.unsettled(site)), lambda: "; ".join(laws.unsettled(site)))
-        for n in NODES:  # a real node does not share its processors with eight machines and a test
-            site.node[n].run("renice", "-10", str(site.status(n)["session_replication"]["pid"]))
+        site, copied_at = self.site, dict.fromkeys(NODES, time.time())
+
+        def is_settled():
+            if not any(laws.unsettled(site)):
+                return True
+            for n in NODES:
+                if not laws.lacks_copies(site, n):
+                    copied_at[n] = time.time()
+                elif time.time() > copied_at[n] + laws.COPY_TIME:
+                    copied_at[n] = math.inf
+                    self.note([f"node{n} reaches all members, but its connections are not copied"])
+            return False
+
+        site.wait(is_settled, lambda: "; ".join(laws.unsettled(site)))
 
     def judge_connections(self):
         failed = self.traffic.failed[self.judged :]
         self.judged += len(failed)
-        self.note(f"lost {c}" for c in failed if not any(laws.has_ended_it(t, c) for t in self.turns))
-        self.note(laws.wrong_holdings(self.site, self.traffic, self.turns))
+        self.note(f"lost {c}" for c in failed if not self.excuses.covers_loss(c))
+        self.note(laws.wrong_holdings(self.site, self.traffic, self.excuses))
 
     def summarize(self):
         failed, quarter = self.traffic.failed, len(self.samples) // 4
-        removals = [turn for turn in self.turns if turn.lost_servers]
-        dead = sum(any(laws.has_ended_it(turn, each) for turn in removals) for each in failed)
         self.say(f"{len(self.turns)} operations, {len(self.wrong)} violations")
-        self.say(f"{len(failed)} of {self.traffic.count} connections failed, {dead} with their server")
+        self.say(f"{len(failed)} of {self.traffic.count} connections failed. Connections with an excuse:")
+        for line in self.excuses.describe():
+            self.say(line)
         for name in self.samples[0] if quarter else ():
             peaks = (max(each[name] for each in self.samples[i * quarter :][:quarter]) for i in range(4))
             self.say(f"most {name} in each quarter: {', '.join(map(str, peaks))}")

@@ -3,7 +3,9 @@
 import contextlib
 import json
 import re
+import socket
 import subprocess
+import time
 
 from keepalive_py.cli.client import Client
 from keepalive_py.errors import KeepaliveError
@@ -22,6 +24,7 @@ STATE, LOG = "/var/lib/keepalive_py", "/var/log/keepalive-py.log"
 INTERFACES = ("kavip", "kadrain", "kahold", "kalocal")
 SERVICE = r'([\d.]+) \. (\d+) comment "number=(\d+)'  # in nftables
 SERVER = r'(0x\w+) \. 10\.3\.0\.1(\d) \. \d+ comment "position=\d+ method=FNAT weight=(\d+)'
+LINKS_AND_ROUTES = 0x41  # RTMGRP_LINK and RTMGRP_IPV4_ROUTE
 PATIENCE = 90.0  # s for any condition
 # Operations follow each other within seconds, and all machines share the processors of this one.
 ANNOUNCER = "hold_down 1\ndamping_half_life 0\ndrain_time 1\npoll 1\nconfirm_time 2\nbfd_interval 600\n"
@@ -41,12 +44,14 @@ HASH_HEADERS = "sysctl -q net.ipv4.fib_multipath_hash_fields=0x37 net.ipv4.fib_m
 
 
 class Site(contextlib.ExitStack):
-    """`weights` are by server, `registered` the servers of SHOP, and `extra_port` one more service of VIP."""
+    """`weights` are by server, `registered` the servers of SHOP, and `extra_port` one more service of VIP.
+    `moves` are the times at which a route or link of the switches or the client has changed."""
 
     def __init__(self, directory, dataplane):
         super().__init__()
         self.directory, self.dataplane, self.machines = directory, dataplane, {}
         self.weights, self.registered, self.extra_port = {1: 1, 2: 1}, set(), 0
+        self.moves = []
 
     def build(self):
         for name in guide.NAMES:
@@ -68,11 +73,18 @@ class Site(contextlib.ExitStack):
         self._template = self.node[1].path(SHARED).read_text()
         for machine in (self.client, *self.switch.values()):
             machine.shell(HASH_HEADERS)
+            machine.namespace.call(self._watch_routes, machine.namespace)
         self.client.shell("sysctl -q net.ipv4.fib_multipath_hash_seed=1 || true")  # since Linux 6.11
         for number, server in self.server.items():
             server.write(f"{UNITS}/register.service", REGISTER % number)
             self.register(number, is_member=True)
         self.publish(1, "--at-once")
+
+    def _watch_routes(self, space):
+        changes = self.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE))
+        changes.bind((0, LINKS_AND_ROUTES))
+        space.loop.add_reader(changes, lambda: changes.recv(1) and self.moves.append(time.time()))
+        self.callback(space.call, space.loop.remove_reader, changes)
 
     def _adapt(self, script):
         options = f"s/^DAEMON_ARGS=./&--log-console --dataplane {self.dataplane} /"

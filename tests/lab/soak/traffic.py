@@ -34,6 +34,8 @@ class Connection:
     answered: float = 0.0  # last
     ended: float = 0.0
     error: str = ""
+    ending: str = ""
+    is_connected: bool = False
 
     def __str__(self):
         began, answered, ended = (
@@ -41,7 +43,8 @@ class Connection:
             for at in (self.began, self.answered, self.ended)
         )
         way = f"from port {self.port} to {self.address}, server {self.server}"
-        return f"{self.kind} {way}, began {began}, answered {answered}, ended {ended}: {self.error}"
+        outcome = self.error or self.ending
+        return f"{self.kind} {way}, began {began}, answered {answered}, ended {ended}: {outcome}"
 
 
 class Echo(asyncio.DatagramProtocol):
@@ -122,7 +125,7 @@ class Traffic:
                 self.failed.append(connection)
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         connection.ended = time.time()
-        if connection.kind in ("long", "silent") and connection.answered > connection.began + MIN_REST:
+        if not is_udp and connection.answered > connection.began + MIN_REST:
             self.history[connection.port].clear()
         self.history[connection.port].append(connection)
 
@@ -135,8 +138,10 @@ class Traffic:
 
     async def _talk(self, sock, connection, life, pause):
         loop, ending = asyncio.get_running_loop(), self._chance.choice(("client", "server", "reset"))
+        connection.ending = ending
         async with asyncio.timeout(TIMEOUT):
             await loop.sock_connect(sock, (connection.address, 80))
+        connection.is_connected = True
         connection.began = time.time()  # its first SYN may have met a leftover
         await self._request(sock, connection)
         while await self._pause(connection, life, pause):

@@ -1,9 +1,12 @@
-"""Connections that end early are never copied."""
+"""Connections that end early are never copied, and the ends of others are remembered."""
 
 from __future__ import annotations
 
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, Ends, Record
-from keepalive_py.sessions.replication.pending import LINGER_TIME, Events, MissedEnds, PendingChanges
+from keepalive_py.sessions.replication import journal as journals
+from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.journal import GENERATION_TIME, Journal, Report
+from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 
 
 def entry(port: int) -> Record:
@@ -14,47 +17,48 @@ def ends(port: int) -> Ends:
     return ENDS_RECORDS[4].pack(6, bytes(4), 80, bytes(4), port)
 
 
-NOTHING = Events([], [], [])
-
-
 def test_only_connections_that_last_are_copied() -> None:
     pending = PendingChanges(2.0)
-    pending.update(Events([entry(1), entry(2), entry(5)]), now=10.0)
-    pending.update(Events([entry(3)]), now=11.0)
-    pending.update(Events(closed=[ends(2)], abandoned=[ends(5)]), now=11.0)
+    pending.update([entry(1), entry(2)], now=10.0)
+    pending.update([entry(3)], now=11.0)
+    assert pending.drop([ends(2), ends(5)]) == [ends(5)]
 
     assert pending.exclude_new([entry(1), entry(4)]) == [entry(4)]
-    assert pending.take(11.9) == NOTHING
-    assert pending.take(12.0) == Events([entry(1)], [], [])
+    assert pending.take(11.9) == {}
+    assert pending.take(12.0) == {entry(1): 10.0}
     assert pending.exclude_new([entry(1), entry(3)]) == [entry(1)]
-    assert pending.take(13.0) == Events([entry(3)], [], [])
-    assert pending.take(100.0) == NOTHING
-
-
-def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
-    pending = PendingChanges(2.0)
-    pending.update(Events(closed=[ends(1)], abandoned=[ends(2)]), now=10.0)
-    assert pending.take(10.0 + LINGER_TIME / 2) == NOTHING
-    assert pending.take(10.0 + LINGER_TIME) == Events([], [ends(1)], [ends(2)])
+    assert pending.take(13.0) == {entry(3): 11.0}
+    assert pending.take(100.0) == {}
 
 
 def test_a_member_that_asked_for_a_young_connection_learns_of_its_end() -> None:
     pending = PendingChanges(2.0)
-    pending.update(Events([entry(1), entry(2)]), now=10.0)
+    pending.update([entry(1), entry(2)], now=10.0)
     pending.share([ends(1)])
-    pending.update(Events(closed=[ends(1), ends(2)]), now=10.1)
-    assert pending.take(100.0) == Events([], [ends(1)], [])
+    assert pending.drop([ends(1), ends(2)]) == [ends(1)]
 
 
-def test_an_end_is_not_sent_when_its_ports_are_in_use_again() -> None:
-    pending, missed = PendingChanges(0.0), MissedEnds()
-    pending.update(Events(closed=[ends(1)]), now=10.0)
-    pending.update(Events([entry(1)]), now=10.1)
-    assert pending.take(100.0) == Events([entry(1)], [], [])
-    missed.add([ends(1), ends(2)], 10.5)
-    missed.discard([entry(1)])
-    missed.add([ends(3)], 11.5)
-    batches = missed.batches()
-    assert next(batches) == (10.75, 4, ends(2))
-    missed.discard([entry(3)])
-    assert list(batches) == []
+def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
+    journal, report = Journal(), Report([ends(1)], End(9.8, 10.0))
+    journal.add(report)
+    assert journal.take(10.0 + LINGER_TIME / 2) == []
+    assert journal.take(10.0 + LINGER_TIME) == [report]
+    assert journal.take(100.0) == []
+
+
+def test_an_end_is_remembered_until_all_members_have_been_back_for_a_while():
+    journal = Journal()
+    journal.note([ends(1)], End(2, 2))
+    journal.note([ends(1)], End(1, 1))
+    for step, is_member_away in enumerate((True, True, True, False, False)):
+        assert journal.look_up([ends(1), ends(2)]) == {ends(1): End(2, 2)}
+        journal.expire(step * (GENERATION_TIME + 1), is_member_away=is_member_away)
+    assert journal.look_up([ends(1)]) == {}
+
+
+def test_only_the_latest_ends_are_remembered(monkeypatch):
+    monkeypatch.setattr(journals, "GENERATION_SIZE", 10)
+    journal = Journal()
+    for port in range(100):
+        journal.note([ends(port)], End(port, port))
+    assert list(journal.since(0)) == list(map(ends, range(80, 100)))

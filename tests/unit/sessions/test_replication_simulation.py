@@ -1,26 +1,42 @@
 """Replication keeps its laws in generated histories, which notice when one of its rules is taken away."""
 
 import asyncio
+import itertools
+import math
+import os
+import subprocess
+import sys
 from collections import Counter
 from unittest import mock
 
 import pytest
 from lab.conntrack_model import ESTABLISHED, Conntrack, now
-from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Violation, simulate
+from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Violation, describe, simulate
 
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
-from keepalive_py.sessions.replication import holdings, replicator
+from keepalive_py.sessions.replication import holdings, sender
+from keepalive_py.sessions.replication.holdings import UNKNOWN, End
+from keepalive_py.sessions.replication.journal import Journal, Report
 from keepalive_py.sessions.replication.keeper import Keeper
-from keepalive_py.sessions.replication.messages import Kind
-from keepalive_py.sessions.replication.peer import SILENCE_LIMIT
-from keepalive_py.sessions.replication.pending import PendingChanges
-from keepalive_py.sessions.replication.replicator import Replicator
+from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer
+from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 from keepalive_py.sessions.replication.rules import FORGET_TIME
+from keepalive_py.sessions.replication.sender import Sender
 
 
-@pytest.mark.parametrize("seed", [*range(5), 74])
-def test_the_laws_hold(seed):
-    simulate(seed)
+def test_the_laws_hold(capsys):
+    counts = sum((simulate(seed).counts for seed in range(6)), Counter())
+    assert counts["entries inspected"] > 1000
+    with capsys.disabled():
+        print(f"\n{describe(counts)}")
+
+
+def test_a_seed_fixes_the_history():
+    program = "from lab.replication_simulation import *; w = simulate(3); print(w.counts, w.connections)"
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path), "PYTHONHASHSEED": "random"}
+    world = simulate(3)
+    printed = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True)
+    assert printed == f"{world.counts} {world.connections}\n"
 
 
 async def open_one_connection(world):
@@ -50,13 +66,13 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
     simulate(0, history)
 
 
-def test_the_copy_goes_at_once_if_its_connection_has_ended_between_two_replicators():
+def test_the_copy_goes_if_its_connection_has_ended_between_two_replicators():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
         await owner.stop()
         assert owner.kernel.forward(*extract_server_ends([record]), "RST")
         await owner.start()
-        await asyncio.sleep(1)
+        await asyncio.sleep(LINGER_TIME + 1)
         assert buddy.kernel.all() == []
 
     simulate(0, history)
@@ -95,8 +111,7 @@ def test_the_next_connection_of_a_port_survives_while_old_copies_are_deleted(ten
             await asyncio.sleep(0.05)
             assert owner.kernel.all()
 
-    with mock.patch.object(replicator, "PURGE_PAUSE", 0.7):  # as on a busy node
-        simulate(0, history)
+    simulate(0, history)
 
 
 def test_a_replicator_closes_at_once_when_a_member_changes_just_then():
@@ -152,13 +167,12 @@ def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths,
         await asyncio.sleep(2)
         assert owner.kernel.all() == []
 
-    with mock.patch.object(replicator, "PURGE_PAUSE", 0.5):  # as on a busy node
-        simulate(0, history)
+    simulate(0, history)
 
 
 @pytest.mark.parametrize("closes_first", [extract_ends, extract_server_ends])
 @pytest.mark.parametrize(("silence", "survives"), [(0, True), (2, True), (5, False)])
-def test_an_old_copy_takes_the_port_of_a_half_closed_connection_only_after_a_silence(
+def test_a_copy_without_a_stamp_takes_the_port_of_a_half_closed_connection_only_after_a_silence(
     closes_first, silence, survives
 ):
     async def history(world):
@@ -169,29 +183,50 @@ def test_an_old_copy_takes_the_port_of_a_half_closed_connection_only_after_a_sil
         await owner.stop()
         assert owner.kernel.forward(*closes_first([record]), "FIN")
         await asyncio.sleep(silence)
-        Keeper(owner.kernel, PendingChanges(0.25), Counter(), {owner.local}).add(4, old)
+        Keeper(owner.kernel, Journal(), PendingChanges(0.25), Counter(), {owner.local}).add(4, {old: UNKNOWN})
         assert owner.kernel.forward(*extract_ends([record])) == (record if survives else old)[:-1]
 
     simulate(0, history)
 
 
-def tell_only_the_buddy_of_ends(self, messages):
-    for message in list(messages):
-        for peer in self._peers:
-            if peer is self._buddy or message[0] != Kind.ENDED:
-                peer.send([message])
+@pytest.mark.parametrize("ends_by", [extract_ends, extract_server_ends])
+def test_an_end_that_was_never_reported_heals(ends_by):
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        await asyncio.sleep(SETTLE_TIME)
+        assert owner.kernel.forward(*ends_by([record]), "RST")
+        owner.kernel.forget_events()
+        await asyncio.sleep(13)
+        assert buddy.kernel.all() == []
+
+    simulate(0, history)
 
 
-def keep_older_connections(offered, held, timeouts, *, are_new, merge=holdings.merge):
-    return merge(offered, {}, timeouts, are_new=False)
+def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        owner.kernel._events.abandoned.extend(extract_server_ends([record]))  # conntrack has doubted it
+        for _ in range(8):
+            await asyncio.sleep(0.5)
+            assert owner.kernel.forward(*extract_ends([record]))
+        for _ in range(30):
+            await asyncio.sleep(1)
+            assert owner.kernel.all()
+            assert buddy.kernel.all()
+
+    simulate(0, history)
+
+
+def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
+    return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
 
 MISTAKES = {
-    "only the buddy learns of an end": (Replicator, "_send_to_all", tell_only_the_buddy_of_ends),
-    "no member learns of a reset": (Replicator, "_end_everywhere", lambda *_: None),
-    "a member that was away learns nothing": (Replicator, "_note_missed", lambda _: None),
-    "a leftover keeps its port": (holdings, "merge", keep_older_connections),
-    "all members but the buddy get copies": (replicator, "keeps_copies", lambda _, is_buddy: not is_buddy),
+    "no member learns of an end": (Sender, "report", lambda *_: None),
+    "an end concerns any use of its ports": (Journal, "select_reused", lambda *_: set()),
+    "clocks are taken to agree": (Peer, "_correct_offset", lambda *_: None),
+    "a leftover keeps its port": (holdings, "merge", merge_without_stamps),
+    "all members but the buddy get copies": (sender, "keeps_copies", lambda _, is_buddy: not is_buddy),
 }
 
 
@@ -206,16 +241,27 @@ def test_a_mistake_is_found(mistake):
 
 
 @pytest.mark.parametrize("has_local_addresses", [True, False])
-@pytest.mark.parametrize("is_in_use", [True, False])
-async def test_a_late_report_of_an_end_spares_the_next_connection(has_local_addresses, is_in_use):
+@pytest.mark.parametrize("is_certain", [True, False])
+@pytest.mark.parametrize("next_server", [11, 12])
+@pytest.mark.parametrize("both_end", [True, False])
+async def test_the_newer_use_of_a_port_wins_in_any_order(
+    has_local_addresses, is_certain, next_server, both_end
+):
     local = bytes((10, 200, 1, 1)) if has_local_addresses else CLIENT
-    record = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, local, 2000, bytes((10, 3, 0, 11)), 80, ESTABLISHED)
-    kernel, pending = Conntrack(), PendingChanges(0.25)
-    if is_in_use:
-        kernel.open(record[:-1])
-    else:
-        kernel.create(4, record)
-    if not has_local_addresses:
-        pending.update((await kernel.read_events(()))[0], 0.0)
-    Keeper(kernel, pending, Counter(), {local} - {CLIENT}).end(4, *extract_server_ends([record]))
-    assert bool(kernel.all()) == is_in_use
+    old, new = (
+        RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, local, 2000, bytes((10, 3, 0, server)), 80, ESTABLISHED)
+        for server in (11, next_server)
+    )
+    messages = [(old, 1.0), (old, End(2, 2)), (new, 3.0), (new, End(4, 4)) if both_end else (old, 1.1)]
+    for order in itertools.permutations(messages):
+        kernel, journal = Conntrack(), Journal()
+        keeper = Keeper(kernel, journal, PendingChanges(0.25), Counter(), {local} - {CLIENT})
+        for record, time in order:
+            if isinstance(time, End):
+                journal.add(Report(extract_server_ends([record]), time, is_certain))
+                keeper.forget(*journal.take(math.inf))
+            else:
+                assert keeper.add(4, {record: time})[1] == []
+        assert [(each.record, each.stamp) for each in kernel.all()] == ([] if both_end else [(new, 3.0)]), (
+            order
+        )

@@ -1,0 +1,101 @@
+"""Tell each member of connections and their ends, in the messages of its release."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from keepalive_py.kernel.codecs.conntrack_changes import extract_ends
+from keepalive_py.sessions.replication import earlier_releases
+from keepalive_py.sessions.replication.holdings import Stamped, keeps_copies
+from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
+from keepalive_py.sessions.replication.messages import (
+    END,
+    Kind,
+    Settings,
+    encode,
+    encode_records,
+    encode_stamps,
+    group_records,
+    join_records,
+)
+from keepalive_py.sessions.replication.offsets import encode_offsets
+from keepalive_py.sessions.replication.peer import Peer
+from keepalive_py.sessions.replication.pending import LINGER_TIME
+from keepalive_py.sessions.replication.table import ConnectionTable
+
+
+class Sender:
+    """A member that is not connected gets nothing, and catches up later. `buddy` keeps the copies."""
+
+    def __init__(
+        self, settings: Settings, table: ConnectionTable, journal: Journal, peers: Sequence[Peer]
+    ) -> None:
+        self.buddy: Peer | None = None
+        self._settings = settings
+        self._table = table
+        self._journal = journal
+        self._peers = peers
+
+    def broadcast(self, messages: Iterable[bytes]) -> None:
+        if listed := list(messages):
+            for peer in self._peers:
+                peer.send(listed)
+
+    def copy(self, stamped: Stamped, *, are_new: bool) -> None:
+        """Send connections to the members that keep them, and show them to the others. Members without stamps
+        let those that `are_new` replace any other."""
+        for size, records in group_records(stamped):
+            body, stamps = b"".join(records), list(map(stamped.__getitem__, records))
+            offsets = encode_offsets(self._table, self._settings, size, body)
+            for peer in self._select(has_stamps=True):
+                if keeps_copies(body[0], is_buddy=peer is self.buddy):
+                    peer.send([*offsets, encode_stamps(stamps, peer.offset), encode(Kind.COPY, size, body)])
+                else:
+                    peer.send([encode_stamps(stamps, peer.offset), encode(Kind.HELD, size, body)])
+            for peer in self._select(has_stamps=False):
+                keeps = keeps_copies(body[0], is_buddy=peer is self.buddy)
+                kind = Kind.OPENED if are_new and keeps and peer.has_welcomed else Kind.COPY
+                if are_new and kind is Kind.COPY:
+                    peer.send(encode_records(Kind.ENDED, extract_ends(records)))
+                if keeps:
+                    peer.send([*offsets, encode(kind, size, body)])
+
+    def show(self, stamped: Stamped) -> None:
+        """Have the members compare these connections with their own."""
+        for size, records in group_records(stamped):
+            message, stamps = encode(Kind.HELD, size, b"".join(records)), [stamped[each] for each in records]
+            for peer in self._select(has_stamps=True):
+                peer.send([encode_stamps(stamps, peer.offset), message])
+
+    def report(self, report: Report) -> None:
+        """Tell all members of ends, this node too: any of them may have an entry."""
+        self._journal.add(report)
+        for size, body in join_records(report.ends):
+            for peer in self._select(has_stamps=True):
+                end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
+                peer.send([encode(Kind.OVER, size, end + body)])
+
+    def report_late(self, report: Report) -> None:
+        """Tell the members without stamps of a report that has lingered."""
+        for peer in self._select(has_stamps=False) if report.is_own else ():
+            self._report_without_stamps(peer, report)
+
+    def catch_up(self, peer: Peer) -> None:
+        """See to it that a member learns what has ended while it was not connected."""
+        if peer.has_stamps:
+            peer.send([encode(Kind.COMPARE)])
+            return
+        for report in group_reports(self._journal.since(peer.away_since - LINGER_TIME)):
+            self._report_without_stamps(peer, report)
+
+    def _report_without_stamps(self, peer: Peer, report: Report) -> None:
+        ends, age = set(report.ends), self._table.now() - report.end.latest
+        ends -= self._journal.select_reused(ends, report.end)
+        peer.send(
+            earlier_releases.encode_report(
+                ends, age, is_certain=report.is_certain, has_welcomed=peer.has_welcomed
+            )
+        )
+
+    def _select(self, *, has_stamps: bool) -> list[Peer]:
+        return [peer for peer in self._peers if peer.is_connected and peer.has_stamps == has_stamps]
