@@ -113,7 +113,8 @@ def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
             own.append(diagnostic)
         elif diagnostic.code != SECURITY_CODE:  # logged by notify.script_check, with more details
             line = diagnostic_line(diagnostic)
-            getattr(logger, LEVELS[diagnostic.severity])(line, kind="diagnostic", code=diagnostic.code)
+            severity = min(diagnostic.severity, Severity.ERROR if diagnostic.is_loss else Severity.WARNING)
+            getattr(logger, LEVELS[severity])(line, kind="diagnostic", code=diagnostic.code)
     if own:
         more = f", nor {len(own) - 1} other words of this configuration" if len(own) > 1 else ""
         logger.info(diagnostic_line(own[0]) + more, kind="diagnostic", code=OWN_CODE)

@@ -52,7 +52,9 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         backup.values["is_backup"] = True
     servers = _drop_duplicates(draft, primaries + backups)
     if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
-        draft.refuse("no-real-server", f"{draft.title} has no real servers: it is left out")
+        # A server that is lost to an error has a diagnostic of its own.
+        summary = f"{draft.title} has no real servers: it is left out"
+        draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups))
         return None
     _set_identity(draft, context)
     _resolve_transport(draft, group)

@@ -67,6 +67,18 @@ class ExitClass(enum.IntEnum):
     INCLUDE = 14
 
 
+# An error loses something and a warning does not, except for these codes, and where a diagnostic says so.
+HARMLESS_ERRORS = frozenset({
+    "default-used", "deprecated", "empty-block", "empty-group", "fwmark-port", "fwmark-protocol", "max-hops",
+    "no-vip", "ops", "port-zero", "sorry-inhibit", "state-with-ah", "strict-hmac", "too-long",
+    "two-authentications",
+})  # fmt: skip
+LOSING_WARNINGS = frozenset({
+    "include-missing", "include-unreadable", "no-check-left", "no-fifo", "range-too-large", "regex-unusable",
+    "undefined-reference", "unknown-group",
+})  # fmt: skip
+
+
 @dataclass(frozen=True, slots=True)
 class Diagnostic:
     """One problem, for the operator.
@@ -76,6 +88,8 @@ class Diagnostic:
     line of the block around it; `notes` say what happens now and what to do.
     `exit_class` is keepalived's class of the problem (None: keepalived is silent).
     `omitted`: of those that a closing diagnostic stands for, the first with each summary.
+    `loses` overrides what severity and code say about `is_loss`. `keyword` is that of a line with an invalid
+    value. `replacement` is a text for `subject` that ends the problem; "" removes the line.
     """
 
     severity: Severity
@@ -88,6 +102,19 @@ class Diagnostic:
     notes: tuple[str, ...] = ()
     exit_class: ExitClass | None = None
     omitted: tuple[Diagnostic, ...] = field(default=(), compare=False, repr=False)
+    loses: bool | None = None
+    keyword: str = ""
+    replacement: str | None = None
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether a file, block, line or value that was meant to take effect does not. The severity cannot
+        tell, because it follows the exit status of `keepalived -t`."""
+        if self.loses is not None:
+            return self.loses
+        if self.severity is Severity.ERROR:
+            return self.code not in HARMLESS_ERRORS
+        return self.code in LOSING_WARNINGS
 
 
 def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClass.OK) -> int:
@@ -139,8 +166,9 @@ class Diagnostics:
         else:
             self._dropped[key] = _worse(self._dropped.get(key, diagnostic), diagnostic)
             omitted = self._omitted.setdefault(key, {})
-            if len(omitted) < MAX_OMITTED:
-                omitted.setdefault(diagnostic.summary, diagnostic)
+            first = omitted.get(diagnostic.summary)
+            if diagnostic.is_loss > first.is_loss if first else len(omitted) < MAX_OMITTED:
+                omitted[diagnostic.summary] = diagnostic
 
     def extend(self, diagnostics: Iterable[Diagnostic]) -> None:
         for diagnostic in diagnostics:
@@ -153,7 +181,7 @@ class Diagnostics:
 
 
 def _worse(one: Diagnostic, other: Diagnostic) -> Diagnostic:
-    return max(one, other, key=lambda each: (each.severity, each.exit_class or ExitClass.OK))
+    return max(one, other, key=lambda each: (each.severity, each.exit_class or ExitClass.OK, each.is_loss))
 
 
 def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) -> Diagnostic:
@@ -164,4 +192,5 @@ def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) ->
         subject=worst.subject,
         exit_class=worst.exit_class,
         omitted=omitted,
+        loses=any(each.is_loss for each in (worst, *omitted)),
     )

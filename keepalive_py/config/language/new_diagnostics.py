@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import MAX_OMITTED, Diagnostic, Severity
 
-__all__ = ["new_diagnostics"]
+__all__ = ["BLOCK_LEFT_OUT", "new_diagnostics", "new_losses"]
+
+BLOCK_LEFT_OUT: Final = "the block is left out"
 
 # These concern one line, which their summary quotes, and leave the blocks as they are. A file that runs with
 # such a line may get it again: each new server of a generator has it.
 HABITS: Final = frozenset({
     "unknown-keyword", "deprecated", "default-used", "repeated", "order", "extra-words", "too-long",
     "bad-number", "bad-value", "unknown-choice", "ports-differ", "port-zero", "fwmark-port",
-    "fwmark-protocol", "ops", "ops-fullnat", "fwmark-suspend",
+    "fwmark-protocol", "ops", "ops-fullnat", "fwmark-suspend", "cut-value", "bad-option",
 })  # fmt: skip
 
 
@@ -31,6 +33,22 @@ def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -
     return new
 
 
+def new_losses(before: Sequence[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
+    """Return the losses of `after` that `before` does not have. An invalid number may change, if its block
+    gets the same value from it as before."""
+    effects = {_effect(each) for each in before if each.code == "bad-number" and _is_habit(each)}
+    new = new_diagnostics(_losses(before), _losses(after))
+    return [each for each in new if _effect(each) not in effects]
+
+
+def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
+    return (each for each in _with_omitted(diagnostics) if each.is_loss)
+
+
+def _effect(diagnostic: Diagnostic) -> tuple[object, ...]:
+    return (diagnostic.code, diagnostic.context_title, diagnostic.keyword, diagnostic.notes)
+
+
 def _with_omitted(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
     """Replace "and 7 more" by what it stands for, where the number does not matter."""
     for diagnostic in diagnostics:
@@ -43,10 +61,11 @@ def _with_omitted(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
 
 def _is_habit(diagnostic: Diagnostic) -> bool:
     hides_word = diagnostic.code == "unknown-keyword" and not diagnostic.summary.startswith("`")
-    return diagnostic.code in HABITS and not hides_word and not diagnostic.omitted
+    is_more_than_a_line = diagnostic.omitted or BLOCK_LEFT_OUT in diagnostic.notes
+    return diagnostic.code in HABITS and not hides_word and not is_more_than_a_line
 
 
-def _likeness(diagnostic: Diagnostic) -> tuple[Severity, str, str, str]:
+def _likeness(diagnostic: Diagnostic) -> tuple[Severity, str, str, str, str]:
     """Return what does not change when lines move."""
     block = "" if _is_habit(diagnostic) else diagnostic.context_title
-    return (diagnostic.severity, diagnostic.code, diagnostic.summary, block)
+    return (diagnostic.severity, diagnostic.code, diagnostic.summary, diagnostic.keyword, block)

@@ -236,14 +236,17 @@ class Parser:
             if value.name not in known:
                 known[value.name] = value
             else:
-                self.remarks.again(line, keyword, draft, f"{keyword.name} {value.name} is already defined")
+                summary = f"{keyword.name} {value.name} is already defined"
+                self.remarks.again(line, keyword, draft, summary, known[value.name] != value)
             return
         if keyword.repeated:
             values.setdefault(name, []).append(value)
         elif keyword.on_duplicate is OnDuplicate.REPLACES or name not in draft.written:
             values[name] = value
         else:
-            self.remarks.again(line, keyword, draft, f"`{keyword.name}` is already set")
+            self.remarks.again(
+                line, keyword, draft, f"`{keyword.name}` is already set", values.get(name) != value
+            )
             if keyword.on_duplicate is OnDuplicate.REFUSED:
                 return
             values[name] = value

@@ -12,6 +12,7 @@ from keepalive_py.config.language.diagnostics import (
     Severity,
 )
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.new_diagnostics import BLOCK_LEFT_OUT
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import (
     UNSET,
@@ -31,6 +32,7 @@ __all__ = ["ParserDiagnostics"]
 MAX_OWNERS = 3
 OBSOLETE = {  # words that old guides still have
     "nat_mask": "it is obsolete: remove the line",
+    "net_mask": "it is obsolete: remove the line",
     "lvs_id": "it is obsolete: write `router_id`",
     "nb_get_retry": "write `retry`",
 }
@@ -39,6 +41,20 @@ IGNORED = "the line is ignored"
 
 def opens_block(line: LogicalLine, keyword: Keyword) -> bool:
     return isinstance(keyword.kind, Block | Lines) and line.keyword == keyword.name
+
+
+def is_remark(word: str) -> bool:
+    """Tell whether a word begins a comment of another language, or is what remains of one behind a BOM."""
+    return word.startswith(("//", ";")) or word == "\ufeff"
+
+
+def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
+    """Tell whether the block is the same as with a valid line."""
+    if keyword.no_effect_reason:
+        return True
+    if bad.meant is UNSET or bad.used is not UNSET:
+        return False
+    return bool(bad.meant == draft.values.get(keyword.into, UNSET if keyword.inherit else keyword.default))
 
 
 class ParserDiagnostics:
@@ -60,6 +76,7 @@ class ParserDiagnostics:
         exit_class: ExitClass | None,
         *notes: str,
         context: Draft | None = None,
+        loses: bool | None = None,
     ) -> None:
         self.diagnostics.add(
             Diagnostic(
@@ -71,6 +88,7 @@ class ParserDiagnostics:
                 context.title if context else "",
                 notes=notes,
                 exit_class=exit_class,
+                loses=loses,
             )
         )
 
@@ -87,7 +105,7 @@ class ParserDiagnostics:
         if exit_class is ExitClass.MISSING_PARAMETER:
             notes += ("keepalived ends with status 2 at this line",)
         elif bad.used is UNSET and not notes:
-            notes = ("the block is left out" if opens_block(line, keyword) else IGNORED,)
+            notes = (BLOCK_LEFT_OUT if opens_block(line, keyword) else IGNORED,)
         self.diagnostics.add(
             Diagnostic(
                 severity=Severity.WARNING if exit_class is None else Severity.ERROR,
@@ -99,6 +117,8 @@ class ParserDiagnostics:
                 label=f"expected {bad.expected}" if bad.expected else "",
                 notes=notes,
                 exit_class=exit_class,
+                loses=False if is_harmless(bad, keyword, draft) else bad.loses,
+                keyword=keyword.name,
             )
         )
 
@@ -119,10 +139,11 @@ class ParserDiagnostics:
         summary = f"`{keyword.name}` is not implemented"
         self.add(line, "not-implemented", summary, None, keyword.no_effect_reason, context=draft)
 
-    def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str) -> None:
+    def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str, differs: bool) -> None:
         note = "this one replaces it" if keyword.on_duplicate is OnDuplicate.WARNS else "the first one counts"
         exit_class = None if keyword.on_duplicate is OnDuplicate.KEEPS else ExitClass.GENERAL
-        self.add(line, "repeated", summary, exit_class, note, context=draft)
+        loses = differs and keyword.on_duplicate not in (OnDuplicate.WARNS, OnDuplicate.KEEPS)
+        self.add(line, "repeated", summary, exit_class, note, context=draft, loses=loses)
 
     def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
         note = IGNORED if draft.in_extension or self.own_file else f"{IGNORED}, as in keepalived"
@@ -154,6 +175,7 @@ class ParserDiagnostics:
                 label=label,
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
+                loses=code == "unknown-block" or not (word.text in OBSOLETE or is_remark(word.text)),
             )
         )
 

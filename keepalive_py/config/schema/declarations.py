@@ -120,7 +120,9 @@ class BadValue(ValueError):
     """The words of a line are not a valid value.
 
     `word` is the index of the invalid one. `used` is the value to use instead (a clamped number, the leading
-    digits of a lenient one); without it the line is ignored. `expected` must not quote the line.
+    digits of a lenient one); without it the line is ignored. `expected` must not quote the line. `meant` is
+    the value that the line evidently stands for: nothing is lost if the keyword has it anyway. `loses` is
+    that of `Diagnostic`.
     """
 
     def __init__(
@@ -133,8 +135,12 @@ class BadValue(ValueError):
         exit_class: ExitClass | None = ExitClass.GENERAL,
         used: Any = UNSET,
         notes: tuple[str, ...] = (),
+        meant: Any = UNSET,
+        loses: bool | None = None,
     ) -> None:
         super().__init__(summary)
+        self.meant = meant
+        self.loses = loses
         self.summary = summary
         self.expected = expected
         self.word = word
@@ -388,6 +394,7 @@ class Draft:
         field: str = "",
         severity: Severity = Severity.ERROR,
         exit_class: ExitClass | None = ExitClass.GENERAL,
+        loses: bool | None = None,
     ) -> None:
         """Add a diagnostic at the line that set `field`, or at the block's own line."""
         self.diagnostics.add(
@@ -400,6 +407,7 @@ class Draft:
                 context_title=self.title,
                 notes=notes,
                 exit_class=exit_class,
+                loses=loses,
             )
         )
 

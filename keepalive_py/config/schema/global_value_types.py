@@ -297,7 +297,9 @@ class SyncDaemonLine(Kind):
             return self._instance(daemon, option, index)
         if index == 3 and daemon.instance:
             number = _SYNC_NUMBERS["id"][1].read(option, index)
-            raise BadValue("write `id` before the number", word=index, used=replace(daemon, syncid=number))
+            raise BadValue(
+                "write `id` before the number", word=index, used=replace(daemon, syncid=number), loses=False
+            )
         raise BadValue(f"`{option}` is not an option of lvs_sync_daemon", word=index)
 
     def _argument(self, option: str, index: int, words: enumerate[str]) -> tuple[int, str]:

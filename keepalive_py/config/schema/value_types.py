@@ -1,8 +1,8 @@
 """The types of values of keywords. Pure.
 
 Each type reads a value from the words of a line (`parse`) and writes it (`write`). "Lenient" numbers are
-those where keepalived uses the leading digits of an invalid word; this is reported (an `s` after seconds is
-accepted). keepalived reads unsigned decimals only: no 0x, no exponent (keepalived.conf(5)).
+those where keepalived uses the leading digits of an invalid word; this is reported (after seconds only a
+`HARMLESS_TAIL`). keepalived reads unsigned decimals only: no 0x, no exponent (keepalived.conf(5)).
 """
 
 from __future__ import annotations
@@ -88,6 +88,8 @@ MAX_DIGITS: Final = 30  # of a number; beyond that it is out of every range anyw
 # Every part may be absent: keepalived reads an empty word as 0.
 _NUMBER = re.compile(r"\s*([-+]?)([0-9]*)")
 _DECIMAL = re.compile(r"\s*([-+]?)([0-9]*)(?:\.([0-9]*))?")
+# What may follow a number without making it another one: `5;`, `5s` and `5.0`, but not `5k`, `1O` or `1,5`.
+HARMLESS_TAIL: Final = re.compile(r"(?:\.0+)?(?:s|secs?)?(?:\W*|\W*//.*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,12 +120,13 @@ class Integer(Kind):
         nearest = min(max(value, self.low), self.high) if self.clamp or in_range else self.fallback
         if match and match.end() < len(text):
             lead = nearest if digits and self.lenient else self.fallback
-            raise self._refusal(f"`{text}` is not a number", word, lead)
+            meant = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
+            raise self._refusal(f"`{text}` is not a number", word, lead, meant)
         if not in_range:
-            raise self._refusal(f"`{text}` is outside {self.range}", word, nearest)
+            raise self._refusal(f"`{text}` is outside {self.range}", word, nearest, value)
         return value
 
-    def _refusal(self, summary: str, word: int, used: int | None) -> BadValue:
+    def _refusal(self, summary: str, word: int, used: int | None, meant: int) -> BadValue:
         return BadValue(
             summary,
             expected=f"a number {self.range}",
@@ -132,6 +135,8 @@ class Integer(Kind):
             exit_class=ExitClass.NUMBER,
             used=UNSET if used is None else used,
             notes=() if used is None else (f"{used} is used",),
+            meant=meant,
+            loses=False if used == meant else None,
         )
 
 
@@ -163,15 +168,16 @@ class Seconds(Kind):
         in_range = self.low <= value <= self.high
         junk = text[match.end() :] if match else ""
         if junk:
-            unit = whole and junk == "s" and self.lenient and in_range
-            raise self._refusal(f"`{text}` is not a number of seconds", value if unit else None)
+            meant = value if whole and HARMLESS_TAIL.fullmatch(junk) else UNSET
+            is_used = meant is not UNSET and self.lenient and in_range
+            raise self._refusal(f"`{text}` is not a number of seconds", value if is_used else None, meant)
         if not in_range:
-            raise self._refusal(f"`{text}` is out of range")
+            raise self._refusal(f"`{text}` is out of range", meant=value)
         if decimals and len(decimals) > 6:
             raise self._refusal(f"`{text}` has more than six decimals", value)
         return value
 
-    def _refusal(self, summary: str, used: float | None = None) -> BadValue:
+    def _refusal(self, summary: str, used: float | None = None, meant: float = UNSET) -> BadValue:
         return BadValue(
             summary,
             expected=f"seconds {self.range}",
@@ -179,6 +185,8 @@ class Seconds(Kind):
             exit_class=ExitClass.NUMBER,
             used=UNSET if used is None else used,
             notes=() if used is None else (f"{decimal(used)} seconds are used",),
+            meant=meant,
+            loses=None if used is None else False,
         )
 
     def write(self, value: float) -> str:
@@ -302,7 +310,10 @@ class Choice(Kind):
         text = only_word(line, f"one of {names}")
         value = self.values.get(text.upper() if self.fold else text)
         if value is None:
-            raise BadValue(f"`{text}` is not one of {names}", expected=names, code="unknown-choice")
+            meant = self.values.get(text.rstrip(";,"), UNSET)
+            raise BadValue(
+                f"`{text}` is not one of {names}", expected=names, code="unknown-choice", meant=meant
+            )
         return value
 
     def write(self, value: Any) -> str:

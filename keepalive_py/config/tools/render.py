@@ -124,6 +124,7 @@ def as_json(diagnostic: Diagnostic) -> dict[str, object]:
     return {
         "severity": diagnostic.severity.name.lower(),
         "code": diagnostic.code,
+        "loss": diagnostic.is_loss,
         "summary": diagnostic.summary,
         "label": diagnostic.label,
         "notes": list(diagnostic.notes),

@@ -8,10 +8,9 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.keywords.fullnat import LIMITED_KEYWORDS
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload.loading import LEFT_OUT
-from keepalive_py.daemon.reload.reload_checks import LOSS_CODES
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.problem import Problem
@@ -23,8 +22,6 @@ KINDS: Final = {  # codes of diagnostics, by the kind of problem
     "not_implemented": ("not-implemented", "group-family"),
     "unknown_keyword": ("unknown-keyword", "unknown-block"),
 }
-# Warnings that leave something out. All errors do.
-OMISSIONS: Final = {*LOSS_CODES, "no-check-left", "no-fifo", "regex-unusable", "undefined-reference"}
 
 
 class IgnoredSettings(Component):
@@ -57,13 +54,10 @@ class IgnoredSettings(Component):
 
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
     """Tell whether a part of the file does not run as it is written, and no other problem says so."""
-    if diagnostic.code == "fwmark-protocol":  # the service has that protocol too, so nothing is lost
-        return False
     code = diagnostic.code
     if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
         return False
-    is_omission = diagnostic.severity is Severity.ERROR or code in OMISSIONS
-    return is_omission and not any(repaired_settings([diagnostic]))
+    return diagnostic.is_loss and not any(repaired_settings([diagnostic]))
 
 
 def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]:

@@ -20,7 +20,6 @@ from keepalive_py.config.build import Loaded, scripts_of
 from keepalive_py.config.build import load as load_config
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
-from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.config.language.source import Source
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.preprocess.includes import escaped
@@ -86,6 +85,10 @@ class LoadedConfig:
     @property
     def errors(self) -> list[Diagnostic]:
         return [each for each in self.diagnostics if each.severity is Severity.ERROR]
+
+    @property
+    def losses(self) -> list[Diagnostic]:
+        return [each for each in self.diagnostics if each.is_loss]
 
     @property
     def lacks_a_file(self) -> bool:
@@ -356,8 +359,3 @@ def login() -> str:
         return pwd.getpwuid(os.getuid()).pw_name
     except LookupError:
         return str(os.getuid())
-
-
-def new_errors(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
-    """Return the errors of `after` that `before` does not have: only these prevent a reload."""
-    return [each for each in new_diagnostics(before, after) if each.severity is Severity.ERROR]

@@ -7,18 +7,17 @@ from operator import attrgetter
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
-from keepalive_py.config.language.new_diagnostics import new_diagnostics
+from keepalive_py.config.language.new_diagnostics import new_losses
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.net import Protocol
 from keepalive_py.system import log
 
 __all__ = ["PendingReload", "removal_limit_exceeded", "rejection_reason", "new_problems", "start_obstacle"]
 
-# keepalived continues without these files. A reload here does not, since a file may be missing by accident.
-LOSS_CODES: Final = {"include-missing", "include-unreadable", "unknown-group"}
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
 # All settings that only a restart can change, by their name in the message. The first four are keepalived's.
@@ -81,16 +80,14 @@ def start_obstacle(options: Options, ready: LoadedConfig) -> str:
 
 
 def new_problems(options: Options, before: LoadedConfig, ready: LoadedConfig) -> str:
-    """Return what is wrong with `ready` and was not with `before`; "" if nothing is."""
+    """Return what `ready` loses and `before` did not; "" if there is nothing."""
     if ready.config is None or (options.strict and ready.errors):
         return start_obstacle(options, ready)
-    new = new_diagnostics(before.diagnostics, ready.diagnostics)
+    new = new_losses(before.diagnostics, ready.diagnostics)
     errors = [diagnostic for diagnostic in new if diagnostic.severity is Severity.ERROR]
     if errors:
         return f"{len(errors)} new error(s), the first: {_with_hint(errors[0])}"
-    return next(lost(before, ready), "") or next(
-        (log.diagnostic_line(diagnostic) for diagnostic in new if diagnostic.code in LOSS_CODES), ""
-    )
+    return next(lost(before, ready), "") or next(map(_with_hint, new), "")
 
 
 def _with_hint(diagnostic: Diagnostic) -> str:
@@ -108,6 +105,24 @@ def lost(before: LoadedConfig, ready: LoadedConfig) -> Iterator[str]:
             yield f"{path} is empty (a comment in it would say that this is meant)"
     known = set(before.disabled)
     yield from (f"a check would be lost: {remark}" for remark in ready.disabled if remark not in known)
+    yield from _turned_to_udp(before, ready)
+
+
+def _turned_to_udp(before: LoadedConfig, ready: LoadedConfig) -> Iterator[str]:
+    """Yield the running services that would end because their line `protocol` is gone."""
+    defaults = {each.subject: each for each in ready.diagnostics if each.summary.startswith("no protocol")}
+    if not defaults or before.config is None or ready.config is None:
+        return
+    old, new = (
+        {(vs.endpoint, vs.group, vs.protocol) for vs in config.virtual_servers}
+        for config in (before.config, ready.config)
+    )
+    ended = {(endpoint, group): protocol for endpoint, group, protocol in old - new}
+    for vs in ready.config.virtual_servers:
+        head = (vs.endpoint, vs.group)
+        if vs.where in defaults and head in ended and (*head, Protocol.UDP) not in old:
+            line = log.diagnostic_line(defaults[vs.where])
+            yield f"{line}, so the running {ended[head].name} service would be lost: add `protocol`"
 
 
 def removal_limit_exceeded(

@@ -57,7 +57,8 @@ class RejectedReload:
 
     @classmethod
     def create(cls, loaded: LoadedConfig, why: str, pending: PendingReload | None = None) -> RejectedReload:
-        diagnostics = tuple(map(as_json, (loaded.errors or loaded.diagnostics)[:MAX_SHOWN]))
+        mistakes = [*loaded.losses, *(each for each in loaded.errors if not each.is_loss)]
+        diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
         return cls(time.time(), why, loaded.capture.digest, diagnostics, pending)
 
     def as_json(self) -> dict[str, Any]:

@@ -144,6 +144,7 @@ def test_json_holds_everything() -> None:
     assert as_json(MISSPELT) == {
         "severity": "error",
         "code": "unknown-keyword",
+        "loss": True,
         "summary": "`lvs_shed` is not a keyword of virtual_server",
         "label": "did you mean `lvs_sched`?",
         "notes": ["keepalived skips this line and runs with wlc; so do we, unless --strict"],

@@ -100,7 +100,7 @@ class AddressLine(Kind):
         elif word == "track_group" and self.is_static:
             values["track_group"] = options.value("the name of a track_group", ends=False)
         else:
-            options.report(f"`{word}` is not an option of an address")
+            options.report(f"`{word}` is not an option of an address", loses=word not in (";", ","))
 
     def write(self, value: VirtualAddress) -> str:
         words = [f"{value.address}/{value.prefix_length}" if value.peer is None else str(value.address)]
@@ -138,7 +138,7 @@ def _read_broadcast(options: OptionReader, address: Address, length: int) -> Add
             raise options.invalid("an IPv4 address, + or -")
         return broadcast
     if length > 30:
-        options.report(f"a network with prefix length {length} has no broadcast address")
+        options.report(f"a network with prefix length {length} has no broadcast address", loses=False)
         return None
     network = ip_network(f"{address}/{length}", strict=False)
     return network.broadcast_address if text == "+" else network.network_address
@@ -148,7 +148,7 @@ def _read_scope(options: OptionReader, address: Address, values: dict[str, Any])
     text = options.value("a scope", ends=False)
     scope = SCOPES.get(text, to_number(text))
     if address.version == 6:
-        options.report("an IPv6 address has no option `scope`")
+        options.report("an IPv6 address has no option `scope`", loses=False)
     elif scope is None or not 0 <= scope <= 255:
         options.report(f"`{text}` is not a scope")
     else:
@@ -158,7 +158,7 @@ def _read_scope(options: OptionReader, address: Address, values: dict[str, Any])
 def _read_label(options: OptionReader, address: Address, values: dict[str, Any]) -> None:
     text = options.value("a label", ends=False)
     if address.version == 6:
-        options.report("an IPv6 address has no label")
+        options.report("an IPv6 address has no label", loses=False)
     elif len(text) > LABEL_LIMIT:
         raise options.invalid(f"a label of up to {LABEL_LIMIT} characters")
     else:

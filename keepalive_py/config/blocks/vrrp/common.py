@@ -122,7 +122,13 @@ def finish_trackers(draft: Draft) -> None:
             else:
                 kept[entry.name] = entry
                 continue
-            draft.report("vrrp-consistency", f"{draft.title}: {text}", field=field, severity=Severity.WARNING)
+            draft.report(
+                "vrrp-consistency",
+                f"{draft.title}: {text}",
+                field=field,
+                severity=Severity.WARNING,
+                loses=entry.name not in kept,
+            )
         if field in draft.values:
             draft.values[field] = list(kept.values())
 

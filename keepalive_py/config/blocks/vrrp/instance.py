@@ -116,7 +116,11 @@ class StateWord(Kind):
         if text in ("MASTER", "BACKUP"):
             return text
         raise BadValue(
-            f"`{text}` is not a state", expected=self.name, used="BACKUP", notes=("BACKUP is used",)
+            f"`{text}` is not a state",
+            expected=self.name,
+            used="BACKUP",
+            notes=("BACKUP is used",),
+            loses=not text.upper().startswith(("BACKUP", "SLAVE", "STANDBY", "EQUAL")),
         )
 
 

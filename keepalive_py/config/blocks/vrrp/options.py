@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, MissingValue
-from keepalive_py.config.schema.value_types import literal_address
+from keepalive_py.config.schema.value_types import HARMLESS_TAIL, literal_address
 from keepalive_py.net import Address
 
 __all__ = ["KEEPALIVED_PROTOCOL", "Interface", "OptionReader", "SCOPES", "read_realms", "read_tos"]
@@ -78,7 +78,10 @@ class OptionReader:
         if slash and not (length.isascii() and length.isdigit() and int(length) <= address.max_prefixlen):
             digits = re.match("[0-9]{0,3}(?![0-9])", length)
             used = digits[0] if digits and digits[0] and int(digits[0]) <= address.max_prefixlen else ""
-            self.report(f"`{length}` is not a prefix length", f"/{used or address.max_prefixlen} is used")
+            loses = not (used and HARMLESS_TAIL.fullmatch(length, len(used)))
+            self.report(
+                f"`{length}` is not a prefix length", f"/{used or address.max_prefixlen} is used", loses=loses
+            )
             length = used
         return ip_interface(f"{address}/{length or address.max_prefixlen}")
 
@@ -86,10 +89,10 @@ class OptionReader:
         """Return the error for the present word."""
         return BadValue(f"`{self.word}` is not valid here", expected=expected, word=self.index)
 
-    def report(self, summary: str, note: str = "it is ignored") -> None:
-        """Report a problem of the present word, and go on."""
-        if self.problem is None:
-            self.problem = BadValue(summary, word=self.index, code="bad-option", notes=(note,))
+    def report(self, summary: str, note: str = "it is ignored", *, loses: bool = True) -> None:
+        """Report a problem of the present word, and go on. A loss displaces a harmless problem."""
+        if self.problem is None or (loses and not self.problem.loses):
+            self.problem = BadValue(summary, word=self.index, code="bad-option", notes=(note,), loses=loses)
 
     def finish(self, value: T) -> T:
         """Return the value of the line, or raise the first problem with it."""

@@ -129,7 +129,7 @@ class _RouteReader:
         options, attributes, word = self.options, self.attributes, self.options.word
         if word in ("via", "gw"):
             if word == "gw":
-                options.report("`gw` is deprecated", "write `via`")
+                options.report("`gw` is deprecated", "write `via`", loses=False)
             attributes["gateway"] = self._address()
         elif word == "src":
             attributes["prefsrc"] = self._address()
@@ -182,7 +182,7 @@ class _RouteReader:
         options = self.options
         hop: dict[str, Any] = {}
         if options.word == "or":
-            options.report("`or` is deprecated", "write `nexthop via`")
+            options.report("`or` is deprecated", "write `nexthop via`", loses=False)
             if "gateway" in self.attributes:
                 self.hops.append(NextHop(gateway=self.attributes.pop("gateway")))
             hop["gateway"] = self._address()

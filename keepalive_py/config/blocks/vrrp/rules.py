@@ -91,7 +91,9 @@ class _RuleReader:
             attributes["priority"] = DEFAULT_PRIORITY
             self.values["has_priority"] = False
             options.index = 0
-            options.report("the rule has no priority", f"such rules count down from {DEFAULT_PRIORITY}")
+            options.report(
+                "the rule has no priority", f"such rules count down from {DEFAULT_PRIORITY}", loses=False
+            )
         if attributes.get("goto", UINT32) <= attributes["priority"]:
             raise BadValue("`goto` must lead to a higher priority than that of the rule", word=0)
         text = words_of(*[word.text for word in options.line.words])
