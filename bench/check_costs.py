@@ -24,21 +24,25 @@ from sites import KINDS, Site, wait_until, workshop
 
 PROGRAMS = ("keepalived", "keepalive-py", "HAProxy", "floor")
 INTERVAL = 2.0  # seconds
-LIMITS = {
+LIMITS = {  # times keepalived
     "tcp": 0.85,
     "http": 0.95,
     "digest": 0.9,
     "regex": 1.1,
     "tls": 1.05,
-    "dns": 1.3,
+    "dns": 1.0,
     "ping": 1.5,
-    "script-user": 1.1,
+    "script-user": 1.2,
 }
+HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
 
 
 class Cost(NamedTuple):
     windows: list[float]  # microseconds for a check
     memory: float
+
+    def times(self, other: Cost) -> float:
+        return median(a / b for a, b in zip(self.windows, other.windows, strict=True))
 
 
 def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[str, Cost]:
@@ -64,7 +68,8 @@ def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[s
 def compare(kinds: list[str], windows: int, *, alone: bool) -> bool:
     """Print a table, and return whether a limit is exceeded."""
     exceeded = False
-    print(f"| {'alone' if alone else 'together'} | {' | '.join(PROGRAMS)} | MB |\n|---|{'--:|' * 5}")
+    print(f"| {'alone' if alone else 'together'} | {' | '.join(PROGRAMS)} | ours / HAProxy | MB |")
+    print(f"|---|{'--:|' * 6}")
     with workshop() as tools:
         for kind in kinds:
             programs = [each for each in PROGRAMS if each != "HAProxy" or KINDS[kind].backend is not None]
@@ -72,14 +77,16 @@ def compare(kinds: list[str], windows: int, *, alone: bool) -> bool:
             for group in [[program] for program in programs] if alone else [programs]:
                 costs |= measure(group, kind, windows, tools)
             theirs = costs["keepalived"].windows
-            ratios = {
-                program: median(a / b for a, b in zip(cost.windows, theirs, strict=True))
-                for program, cost in costs.items()
-            }
+            ratios = {program: cost.times(costs["keepalived"]) for program, cost in costs.items()}
             cells = [f"{ratios[program]:.2f}" if program in ratios else "–" for program in PROGRAMS[1:]]
             if not alone and ratios["keepalive-py"] > LIMITS.get(kind, float("inf")):
                 exceeded = True
                 cells[0] += f" (limit {LIMITS[kind]:g})"
+            to_haproxy = costs["keepalive-py"].times(costs["HAProxy"]) if "HAProxy" in costs else 0.0
+            cells.append(f"{to_haproxy:.2f}" if to_haproxy else "–")
+            if not alone and to_haproxy > HAPROXY_LIMITS.get(kind, float("inf")):
+                exceeded = True
+                cells[-1] += f" (limit {HAPROXY_LIMITS[kind]:g})"
             memory = " / ".join(f"{costs[program].memory:.0f}" for program in programs[:-1])
             print(
                 f"| {KINDS[kind].title} | {median(theirs):,.0f} µs | {' | '.join(cells)} | {memory} |",

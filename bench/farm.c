@@ -13,6 +13,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { TCP, HTTP, TLS, DNS, KINDS, LARGE = 20000 };
@@ -23,7 +24,7 @@ static struct {
 } peer[1 << 20];
 
 static uint64_t *words;
-static char small[128], large[LARGE + 128];
+static char small[256], large[LARGE + 256];
 static SSL_CTX *context;
 static int set;
 
@@ -42,6 +43,14 @@ static void admit(int listener) {
     }
 }
 
+/* Each reply is a second later than the last, so that no two have the same headers. */
+static void set_date(char *reply) {
+    static time_t now = 1700000000;
+    char date[32];
+    now++;
+    memcpy(strstr(reply, "Date: ") + 6, date, strftime(date, sizeof date, "%a, %d %b %Y %T GMT", gmtime(&now)));
+}
+
 static void talk(int fd) {
     char request[2048];
     SSL *tls = peer[fd].tls;
@@ -50,6 +59,7 @@ static void talk(int fd) {
         return;
     if (n > 0 && peer[fd].kind != TCP) {
         char *reply = memmem(request, n, "/large", 6) ? large : small;
+        set_date(reply);
         if (tls)
             SSL_write(tls, reply, strlen(reply)), SSL_shutdown(tls);
         else
@@ -78,7 +88,8 @@ static void resolve(int fd) {
 int main(int count, char **word) {
     signal(SIGPIPE, SIG_IGN);
     words = mmap(0, 16, PROT_READ | PROT_WRITE, MAP_SHARED, open(word[1], O_RDWR), 0);
-    const char *head = "HTTP/1.0 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s";
+    const char *head = "HTTP/1.0 200 OK\r\nDate: Thu, 01 Jan 1970 00:00:00 GMT\r\n"
+                       "Content-Type: text/plain\r\nContent-Length: %d\r\n\r\n%s";
     sprintf(small, head, 3, "ok\n");
     char *body = large + sprintf(large, head, LARGE, "");
     for (int i = 0; i < LARGE; i++)

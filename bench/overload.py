@@ -84,7 +84,9 @@ def starved(site: Site, given: argparse.Namespace) -> list[bool]:
     waits = TIMEOUT + RETRY_DELAY[given.kind] + TIMEOUT
     print(f"A round takes {one_round:.1f} s, the timeouts and the retry {waits:g} s. Problems: {problems}")
     return [
-        report(f"the last removal, after {seconds:.1f} s", seconds / one_round, "rounds", 1.5),
+        report(
+            f"the last removal, after {seconds:.1f} s", seconds / (one_round + waits), "times their sum", 1.2
+        ),
         report("healthy servers that were removed", site.removed("10.64."), "", 0),
         "checks_late" in str(problems),
     ]

@@ -152,8 +152,11 @@ class Site:
         victim_of: int = 0,
         dataplane: str = "memory",
         block: str = "",
+        source: Path = HERE.parent,
+        saves_health: bool = False,
     ) -> None:
-        """Check `count` servers. One in `victim_of` has its address in VICTIMS. `block`: another check."""
+        """Check `count` servers. One in `victim_of` has its address in VICTIMS. `block`: another check.
+        `source` has the package of keepalive-py."""
         self._kind, file, tally = kind, self.directory / "config", self.directory / "tally"
         servers = [
             IPv4Address("10.80.0.1" if victim_of and n % victim_of == 0 else "10.64.0.1") + n
@@ -165,6 +168,7 @@ class Site:
         file.write_text("\n".join(write(check, pools, interval)).replace("TALLY", str(tally)) + "\n")
         words = ["-nlGC", "-f", file, "-p", self.directory / "pid", "-c", self.directory / "checkers.pid"]
         ours = [sys.executable, "-m", "keepalive_py", "--dataplane", dataplane, "--control", self.control]
+        ours += ["--state-dir", self.directory / "state"] if saves_health else []
         command = {
             "keepalived": ["env", f"LD_PRELOAD={self._tools}/ipvs_standin.so", "keepalived", *words],
             "keepalive-py": [*ours, *words],
@@ -172,7 +176,7 @@ class Site:
             "floor": [self._tools / "floor", kind, count, interval, FIRST_PORT + KINDS[kind].port, tally],
         }[self.program]
         with self.log.open("wb") as log:
-            self.process = self._spawn(self.near, OWN_CPU, command, stdout=log, stderr=log)
+            self.process = self._spawn(self.near, OWN_CPU, command, stdout=log, stderr=log, cwd=source)
 
     def stop(self) -> None:
         kill_with_children(self.process)
@@ -235,6 +239,7 @@ def keepalived_file(kind: Kind, pools: list[list[IPv4Address]], interval: float)
         yield " lvs_sched wrr\n lvs_method NAT\n protocol TCP"
         for server in pool:
             check = kind.block.replace("NUMBER", str(server))  # equal scripts would share one run
+            check = check.replace("INDEX", f"{int(server) & 0xFFFFF:06}")
             yield f" real_server {server} {FIRST_PORT + kind.port} {{\n weight 1\n {check}\n }}"
         yield "}"
 
