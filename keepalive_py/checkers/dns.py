@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import (
     Checker,
@@ -33,10 +33,11 @@ from keepalive_py.health.messages.check_messages import (
     outcome,
     server_name,
 )
-from keepalive_py.health.verdict import PASSED, Failed, Reason
+from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason
 from keepalive_py.wire.dns import Query, RecordType, encode_query, response_code
 
 MAX_REPLY_BYTES: Final = 4096
+READ: Final = Receive(MAX_REPLY_BYTES)
 TYPES: Final = {kind.name: kind for kind in RecordType}
 # keepalived logs the number of an errno and its text; ProbeFailed has only the text.
 ERRNO_BY_TEXT: Final = {os.strerror(number): number for number in errno.errorcode}
@@ -88,32 +89,44 @@ class DnsCheck(NetworkCheckConfig):
         return (*NetworkCheckConfig.identity(self), self.type, self.name)
 
 
-class Prepared(NamedTuple):
-    """What is the same in each run. `query` lacks its first two bytes, the identifier."""
+class NextQuery:
+    """`data` is the query of the next run. It begins with a random identifier of two bytes."""
 
-    open: OpenDatagram
-    query: bytes
-    first_read: Receive
+    __slots__ = ("data", "open")
+    LIMIT: ClassVar[int] = MAX_REPLY_BYTES
+
+    def __init__(self, config: DnsCheck) -> None:
+        self.open = opening(config)
+        self.data = encode_query(Query(0, config.name, config.type))
+        self.renew()
+
+    def renew(self) -> None:
+        self.data = os.urandom(2) + self.data[2:]
+
+    def recognize(self, reply: bytes) -> Passed | None:
+        if response_code(reply, self.data[:2]) != 0:
+            return None
+        self.renew()
+        return PASSED
 
 
-def prepare(config: DnsCheck) -> Prepared:
-    query = encode_query(Query(0, config.name, config.type))[2:]
-    first_read = Receive(MAX_REPLY_BYTES, config.connect_timeout)
-    return Prepared(OpenDatagram(config.target, source_of(config)), query, first_read)
+def opening(config: DnsCheck) -> OpenDatagram:
+    return OpenDatagram(config.target, source_of(config), config.connect_timeout)
 
 
-def dns_check(config: DnsCheck, prepared: Prepared) -> Probe:
-    identifier = os.urandom(2)
+def dns_check(config: DnsCheck, memory: NextQuery) -> Probe:
+    query = memory.data
+    memory.renew()
     try:
-        yield prepared.open
+        yield memory.open
     except ProbeFailed as failed:
         server = f"[{config.target.address}]:{config.target.port}"
         return Failed(failed.reason, f"network unreachable for {server}")
     try:
-        yield Send(identifier + prepared.query, config.connect_timeout)
-        code = response_code((yield prepared.first_read), identifier)
+        yield Send(query)
+        code = None
         while code is None:
-            code = response_code((yield Receive(MAX_REPLY_BYTES)), identifier)
+            code = response_code((yield READ), query[:2])
     except ProbeFailed as failed:
         return Failed(failed.reason, _read_error(failed))
     return Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {code})") if code else PASSED
@@ -126,4 +139,6 @@ def _read_error(failed: ProbeFailed) -> str:
     return f"failed to read socket; errno {ERRNO_BY_TEXT.get(failed.detail, 0)} ({failed.detail})"
 
 
-CHECKER: Final = Checker("DNS_CHECK", DnsCheck, dns_check, sharing_key=DnsCheck.identity, memory=prepare)
+CHECKER: Final = Checker(
+    "DNS_CHECK", DnsCheck, dns_check, sharing_key=DnsCheck.identity, memory=NextQuery, exchanges=opening
+)

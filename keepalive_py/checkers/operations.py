@@ -20,13 +20,13 @@ def smtp_check(config: SmtpCheck) -> Probe:
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, Final
+from typing import Any, ClassVar, Final, Protocol
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.model import SslFiles
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.health.verdict import Reason, Verdict
+from keepalive_py.health.verdict import Passed, Reason, Verdict
 from keepalive_py.net import Address, Endpoint
 
 REMAINING: Final = -1.0
@@ -220,6 +220,17 @@ Operation = (
 Probe = Generator[Operation, Any, Verdict]
 
 
+class Exchange(Protocol):
+    """The memory of a probe that opens its socket, sends `data`, and receives up to `LIMIT` bytes. The engine
+    may do that much before it starts the generator."""
+
+    LIMIT: ClassVar[int]
+    data: bytes
+
+    def recognize(self, reply: bytes) -> Passed | None:
+        """End the run as the generator would if this reply is known to pass. Otherwise change nothing."""
+
+
 @dataclass(frozen=True, slots=True)
 class Checker:
     """A kind of check: the name of its block, its config class and its generator.
@@ -232,6 +243,7 @@ class Checker:
     `at_most(config)`: maximum duration of a run in seconds, whatever the timeouts of its operations.
     `only_connects(config)`: the operation of a probe that does nothing else, from any source; otherwise None.
     The engine may perform it without the generator.
+    `exchanges(config)`: the first operation, without its data, if the memory is an `Exchange`; else None.
     `child`: the probe is a child process. It has a limit separate from that of sockets, and the interval
     counts from its start instead of its end (keepalived.conf(5), MISC_CHECK).
     """
@@ -244,6 +256,7 @@ class Checker:
     at_most: Callable[[Any], float] | None = None
     child: bool = False
     only_connects: Callable[[Any], Connect | None] | None = None
+    exchanges: Callable[[Any], Connect | OpenDatagram | None] | None = None
 
 
 def source_of(config: NetworkCheckConfig) -> Source:

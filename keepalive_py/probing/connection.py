@@ -11,10 +11,9 @@ from socket import SocketType
 from struct import Struct
 from typing import Any, Final
 
-from keepalive_py.checkers.operations import Source
 from keepalive_py.probing.errno_map import classify_errno, local_error
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.probing.sockets import IP_RECVERR, SockAddr, open_socket
+from keepalive_py.probing.sockets import SockAddr
 
 __all__ = ["PENDING", "Connection", "RingConnection"]
 
@@ -51,15 +50,13 @@ class Connection:
     )
 
     def __init__(
-        self, reactor: Reactor, family: int, kind: int, source: Source, on_progress: Callable[[], None]
+        self, reactor: Reactor, sock: SocketType, kind: int, on_progress: Callable[[], None]
     ) -> None:
-        self._socket: SocketType = open_socket(family, kind, source)
+        self._socket = sock
         self._fd = self._socket.fileno()
         self._reactor = reactor
         self._on_progress = on_progress
         self._is_stream = kind == socket.SOCK_STREAM
-        if not self._is_stream:  # without it the kernel hides "host unreachable" (udp(7))
-            self._socket.setsockopt(*IP_RECVERR[family], 1)
         self.unsent: memoryview | bytes = b""
         self.limit = 0  # bytes that `receive` returns at most
         self.readable = self.writable = self.closed = False
@@ -157,18 +154,30 @@ class Connection:
 
 
 class RingConnection(Connection):
-    """A TCP connection that io_uring opens. epoll takes over when more is needed than the first reply."""
+    """A connection that io_uring opens. epoll takes over when more is needed than the first reply."""
 
-    __slots__ = ("_chain", "_error", "_is_registered", "_started")
+    __slots__ = ("_chain", "_error", "_is_registered", "_started", "_unread")
 
     def __init__(
-        self, reactor: Reactor, family: int, kind: int, source: Source, on_progress: Callable[[], None]
+        self, reactor: Reactor, sock: SocketType, kind: int, on_progress: Callable[[], None]
     ) -> None:
-        super().__init__(reactor, family, kind, source, on_progress)
+        super().__init__(reactor, sock, kind, on_progress)
         self._chain = 0  # its number while the kernel works on it
         self._error = 0
         self._is_registered = False
         self._started = 0.0
+        self._unread: bytes | None = None
+
+    def take_over(self, chain: int, started: float, reply: bytes | None) -> None:
+        """Continue with a request that is in the ring as `chain`, or has left it, perhaps with a `reply`."""
+        self._chain, self._started, self._unread, self.readable = chain, started, reply, True
+        if chain:
+            assert self._reactor.ring is not None
+            self._reactor.ring.redirect(chain, self)
+
+    def receive(self) -> Any:
+        reply, self._unread = self._unread, None
+        return Connection.receive(self) if reply is None else reply
 
     def close(self) -> None:
         if self._chain:

@@ -19,7 +19,7 @@ from keepalive_py.probing.icmp_limits import IcmpLimits
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
-from keepalive_py.probing.reactor import MAX_EVENTS, NO_DEADLINE, Loop, Reactor
+from keepalive_py.probing.reactor import MAX_EVENTS, Loop, Reactor
 from keepalive_py.probing.ring import Ring
 from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system.log import LogOnce
@@ -85,12 +85,13 @@ class Engine:
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self.start_call: StartCall | None = None  # set by `python_checks`
+        self.after_round: Callable[[], None] = lambda: None
         self._registry = registry
         self._queue = StartQueue(limits or Limits(), self.statistics)
         self._errors = ErrorReporter(on_error, clock)
         self.report_bug = self._errors.report_bug
         self._share = share
-        self._shared_jobs: dict[object, Job] = {}
+        self._shared_jobs: dict[int, Job] = {}  # by the hash of their key, which itself can take 400 bytes
         self._subscriptions: set[Subscription] = set()
 
     @cached_property
@@ -126,18 +127,25 @@ class Engine:
         checker = self._registry[check.KIND]
         if checker.probe is None:
             raise ValueError(f"{check.KIND} has no probe")
-        key = checker.sharing_key(check) if self._share and checker.sharing_key is not None else None
-        job = None if key is None else self._shared_jobs.get(key)
-        if job is None:
-            job = Job(self, checker, check, key)
-            if key is not None:
-                self._shared_jobs[key] = job
+        job = self._find_job(checker, check)
         subscription = Subscription(job, check, report, self.clock() + first_in)
         job.subscriptions.append(subscription)
         self._subscriptions.add(subscription)
         job.schedule()
         self._set_timer()
         return subscription
+
+    def _find_job(self, checker: Checker, check: CheckConfig) -> Job:
+        """Return the job of an identical check, or a new one."""
+        if not self._share or checker.sharing_key is None or (key := checker.sharing_key(check)) is None:
+            return Job(self, checker, check, None)
+        number = hash(key)
+        job = self._shared_jobs.get(number)
+        if job is None:
+            job = self._shared_jobs[number] = Job(self, checker, check, number)
+        elif job.config.KIND != check.KIND or checker.sharing_key(job.config) != key:
+            return Job(self, checker, check, None)
+        return job
 
     def suspend(self, subscription: Subscription) -> None:
         """Report no verdicts until `resume`."""
@@ -199,6 +207,7 @@ class Engine:
             self._start_due()
             self.reactor.run_backlog()
             self.reactor.dispatch()
+        self.after_round()
         self._set_timer()
 
     def run_soon(self, callback: Callable[[], None]) -> None:
@@ -208,9 +217,12 @@ class Engine:
 
     def lag(self) -> float:
         """Return the seconds for which the first check in line has been due."""
-        routine = self.reactor.routine.next()
-        due = min(self._queue.first_due(), NO_DEADLINE if routine is None else routine)
-        return max(0.0, self.clock() - due)
+        return max(self.routine_lag(), self.clock() - self._queue.first_due())
+
+    def routine_lag(self) -> float:
+        """Return the lag that comes from a lack of CPU time, not from `Limits`."""
+        due = self.reactor.routine.next()
+        return 0.0 if due is None else max(0.0, self.clock() - due)
 
     def _set_timer(self) -> None:
         self.reactor.set_timer(at_once=self._queue.can_start())

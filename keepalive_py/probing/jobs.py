@@ -8,11 +8,12 @@ from collections.abc import Callable
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from keepalive_py.checkers.operations import Checker
+from keepalive_py.checkers.operations import Checker, Probe
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
 from keepalive_py.probing.connect_run import ConnectRun
+from keepalive_py.probing.exchange_run import ExchangeRun
 from keepalive_py.probing.probe import ProbeRun
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, TICK
 from keepalive_py.probing.statistics import Statistics
@@ -70,7 +71,8 @@ class Subscription:
         job = self.job
         if job is None or not job.running or job.checker.child or self.suspended:
             return False
-        if not isinstance(job.probe_run, ProbeRun) or job.probe_run.deadline != NO_DEADLINE:
+        run = job.probe_run.successor if isinstance(job.probe_run, ExchangeRun) else job.probe_run
+        if not isinstance(run, ProbeRun) or run.deadline != NO_DEADLINE:
             return False
         timeout: float = getattr(self.check, "connect_timeout", 0.0)
         return now - self.due > max(2 * self.check.delay_loop, MIN_OVERDUE) + timeout
@@ -79,45 +81,38 @@ class Subscription:
 class Job:
     """A probe that is repeated for its subscriptions. The wheel holds it until it is due.
 
-    `key`: identical checks have the same one and share the job; None: not shared. `is_retry`: the next run
+    `key`: the hash of the checker's `sharing_key`; None: not shared. `is_retry`: the next run
     can confirm a failure, so it goes before routine checks.
     """
 
     __slots__ = (
-        "_scheduler",
         "_wheel",
-        "arguments",
         "checker",
         "config",
         "due",
         "is_retry",
         "key",
         "max_duration",
+        "memory",
         "probe_run",
         "queued",
         "running",
+        "scheduler",
         "slot",
         "started",
         "subscriptions",
     )
 
-    def __init__(self, scheduler: Scheduler, checker: Checker, config: CheckConfig, key: object) -> None:
-        self._scheduler = scheduler
+    def __init__(self, scheduler: Scheduler, checker: Checker, config: CheckConfig, key: int | None) -> None:
+        self.scheduler = scheduler
         self.checker = checker
         self.config = config
         self.key = key
-        self.arguments: tuple[Any, ...] = (config,)
-        if checker.memory is not None:
-            self.arguments = (config, checker.memory(config))
+        self.memory: Any = None
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
         self.subscriptions: list[Subscription] = []
-        reactor, on_finished = scheduler.reactor, MethodType(scheduler.on_finished, self)
-        self.probe_run: ProbeRun | ConnectRun
-        if reactor.ring is not None and checker.only_connects and (connect := checker.only_connects(config)):
-            self.probe_run, self.arguments = ConnectRun(reactor, reactor.ring, connect, on_finished), ()
-        else:
-            self.probe_run = ProbeRun(scheduler, on_finished)
-        self._wheel = reactor.routine
+        self.probe_run = self._create_run()
+        self._wheel = scheduler.reactor.routine
         self.is_retry = False
         self.running = False
         self.queued = False
@@ -125,18 +120,34 @@ class Job:
         self.started = 0.0
         self.slot = NOT_SCHEDULED
 
+    def _create_run(self) -> ProbeRun | ConnectRun | ExchangeRun:
+        checker, config, reactor = self.checker, self.config, self.scheduler.reactor
+        ring, on_finished = reactor.ring, MethodType(self.scheduler.on_finished, self)
+        if ring is not None and checker.only_connects and (connect := checker.only_connects(config)):
+            return ConnectRun(reactor, ring, connect, on_finished)
+        if checker.memory is not None:
+            self.memory = checker.memory(config)
+        opening = checker.exchanges(config) if checker.exchanges else None
+        if ring is not None and opening and opening.source.interface is None:  # its index can change
+            return ExchangeRun(self, ring, self.memory, opening)
+        return ProbeRun(self.scheduler, on_finished)
+
+    def create_probe(self) -> Probe:
+        probe = self.checker.probe
+        assert probe is not None
+        return probe(self.config) if self.checker.memory is None else probe(self.config, self.memory)
+
     def expire(self, now: float) -> None:
-        self._scheduler.on_due(self, now)
+        self.scheduler.on_due(self, now)
 
     def start(self, now: float) -> None:
         self.running = True
         self.started = now
-        run, probe = self.probe_run, self.checker.probe
-        if isinstance(run, ConnectRun):
-            run.begin(now)
+        run = self.probe_run
+        if isinstance(run, ProbeRun):
+            run.start(self.create_probe(), self.max_duration)
         else:
-            assert probe is not None
-            run.start(probe(*self.arguments), self.max_duration)
+            run.begin(now)
 
     def schedule(self) -> None:
         """Set the alarm for the earliest subscription, unless the probe is running or queued."""
@@ -150,7 +161,7 @@ class Job:
         if self.slot != NOT_SCHEDULED:
             self._wheel.take(self)
         if due != NO_DEADLINE:
-            reactor = self._scheduler.reactor
+            reactor = self.scheduler.reactor
             wheel = self._wheel = reactor.wheel if self.is_retry else reactor.routine
             wheel.put(self, due - TICK_TOLERANCE if due > self.started + TICK else due)
 

@@ -38,7 +38,7 @@ from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSocket
 from keepalive_py.probing.packets.pings import PendingEcho, Pings
 from keepalive_py.probing.packets.raw_tcp_probe import RawTcpProbe
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, Reactor
-from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, sockaddr
+from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, open_probe_socket, sockaddr
 from keepalive_py.probing.tls import TlsConnection
 from keepalive_py.system import log
 
@@ -137,6 +137,20 @@ class ProbeRun:
         if max_duration < NO_DEADLINE:
             self._end = self.deadline = self.reactor.clock() + max_duration
         self._run(generator.send, None)
+
+    def take_over(
+        self, generator: Probe, connection: RingConnection, started: float, max_duration: float
+    ) -> None:
+        """Continue an `ExchangeRun`, which has performed the operations before the first Receive. The
+        completion of `connection`, or `expire`, has to follow at once."""
+        opening = next(generator)
+        assert isinstance(opening, (Connect, OpenDatagram))
+        self._generator, self.connection, self.target = generator, connection, opening.target
+        self._end, self.deadline = started + max_duration, started + opening.timeout
+        self._awaited, self._operation = CONNECTION, connection.finish_connect
+        if type(opening) is OpenDatagram:
+            next(generator)  # Send
+            self._awaited, self.datagram_target, self.sent_at = REPLY, opening.target, started
 
     def abort(self) -> None:
         """End without a verdict."""
@@ -327,7 +341,8 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
         run.target = target if interface is None else None
         run.family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
     connection_type = RingConnection if has_ring else Connection
-    connection = connection_type(run.reactor, run.family, kind, request.source, run.on_progress)
+    sock = open_probe_socket(run.family, kind, request.source)
+    connection = connection_type(run.reactor, sock, kind, run.on_progress)
     run.connection = connection
     return connection
 

@@ -126,14 +126,17 @@ class Ring:
             SQE.pack_into(self._entries, place, CONNECT, 0, 0, fd, length, start, 0, 0, number)
         return number
 
+    def redirect(self, number: int, handler: CompletionHandler | None) -> None:
+        """Give the completion of a chain to another handler."""
+        self._pending[number] = (handler, *self._pending[number][1:])
+
     def cancel(self, number: int) -> None:
         """End a chain without calling its handler, and close the socket.
 
         The kernel looks up the descriptor at each entry of the chain, so it must stay open until the chain
         has ended: another probe could get its number.
         """
-        _handler, memory, sock, is_bare = self._pending[number]
-        self._pending[number] = (None, memory, sock, is_bare)
+        self.redirect(number, None)
         SQE.pack_into(self._entries, self._reserve(1), ASYNC_CANCEL, SKIP_SUCCESS, 0, -1, 0, number, 0, 0, 0)
         self.submit()
 

@@ -13,7 +13,7 @@ from keepalive_py.checkers.operations import ANYWHERE, Source
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.errno_map import local_error
 
-__all__ = ["IP_RECVERR", "SockAddr", "encode_sockaddr", "open_socket", "sockaddr"]
+__all__ = ["IP_RECVERR", "SockAddr", "encode_sockaddr", "open_probe_socket", "open_socket", "sockaddr"]
 
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
@@ -74,6 +74,14 @@ def open_socket(family: int, kind: int, source: Source, protocol: int = 0) -> So
         raise local_error(error.errno or 0, "socket") from None
     if source is not ANYWHERE:
         set_source(sock, source)
+    return sock
+
+
+def open_probe_socket(family: int, kind: int, source: Source) -> SocketType:
+    """Open a socket of TCP or UDP. Raises LocalProbeError."""
+    sock = open_socket(family, kind, source)
+    if kind == socket.SOCK_DGRAM:  # without it the kernel hides "host unreachable" (udp(7))
+        sock.setsockopt(*IP_RECVERR[family], 1)
     return sock
 
 

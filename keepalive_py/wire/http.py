@@ -15,9 +15,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
-__all__ = ["HEADER_LIMIT", "ResponseReader", "encode_get"]
+__all__ = ["CHUNKED", "HEADER_LIMIT", "ResponseReader", "encode_get", "outline"]
 
 HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, their end included
 MAX_CACHED_HEAD: Final = 4096  # bytes
@@ -67,6 +67,15 @@ def end_of_headers(head: bytes) -> int:
     return match.end() if match else 0
 
 
+def outline(response: bytes) -> tuple[Any, ...] | None:
+    """Return the length of what follows the first headers, and all that `parse_headers` reads of them."""
+    match = EMPTY_LINE.search(response)
+    if match is None:
+        return None
+    end = match.end()
+    return len(response) - end, response[: response.find(b"\n")], *FRAMING.findall(response, 0, end)
+
+
 @lru_cache(maxsize=64)
 def parse_headers(head: bytes) -> tuple[int | None, int]:
     """Return the status, and the length of the body or one of the constants above.
@@ -92,12 +101,22 @@ class ResponseReader:
     """Reads a response in pieces. `status` is None until the headers are complete, and stays None if there
     are none; `complete` says that the response has ended. Without `has_body` it is that to HEAD."""
 
-    __slots__ = ("_framing", "_has_body", "_head", "_left", "complete", "empty", "length", "status")
+    __slots__ = (
+        "_framing",
+        "_has_body",
+        "_head",
+        "_left",
+        "complete",
+        "empty",
+        "has_interim",
+        "length",
+        "status",
+    )
 
     def __init__(self, has_body: bool = True) -> None:
         self._has_body = has_body
         self.status: int | None = None
-        self.complete = False
+        self.complete = self.has_interim = False
         self.empty = True
         self._head = b""
         self.length = self._left = 0
@@ -133,7 +152,7 @@ class ResponseReader:
             status, self._left = parse(head[:end])
             if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
                 break
-            head = head[end:]
+            head, self.has_interim = head[end:], True
         if not self._has_body:
             self._left = 0
         self._head, self.status, self.length = b"", status, self._left

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import (
     Checker,
+    Connect,
     Probe,
     ProbeFailed,
     Receive,
@@ -27,6 +28,7 @@ from keepalive_py.checkers.operations import (
 )
 from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
 from keepalive_py.checkers.web.body import Body, search
+from keepalive_py.checkers.web.good_replies import GOOD_REPLIES
 from keepalive_py.checkers.web.headers import header_keyword
 from keepalive_py.checkers.web.regex import IGNORED, OPTIONS, UnusablePattern, compile_pattern
 from keepalive_py.config.blocks.check import NetworkCheckConfig
@@ -61,7 +63,7 @@ from keepalive_py.health.events import AttemptFailed, CheckFailed, CheckPassed, 
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.net import Endpoint
-from keepalive_py.wire.http import HEADER_LIMIT, ResponseReader, encode_get
+from keepalive_py.wire.http import CHUNKED, HEADER_LIMIT, ResponseReader, encode_get
 
 CHUNK_SIZE: Final = 65536
 OFFSET: Final = Integer(0)
@@ -304,9 +306,9 @@ class HttpGet(HttpCheckConfig):
 
 
 class Request:
-    """The operations and verdicts for one url, created once because they never change."""
+    """What is the same in each run for one url."""
 
-    __slots__ = ("connect", "first_read", "hello", "next_read", "part", "send", "url", "whole")
+    __slots__ = ("criteria", "data", "first_read", "hello", "next_read", "url", "whole")
 
     def __init__(
         self, config: HttpCheckConfig, url: Url, read_timeout: float, hello: StartTls | None
@@ -316,11 +318,19 @@ class Request:
         self.hello = hello
         headers = ([header.text for header in block.headers] for block in (config, url))
         body = None if url.body is None else url.body.encode()
-        data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
-        self.connect = connection(config, b"" if hello or config.proxy_protocol else data)
-        self.send = Send(data, config.connect_timeout)
+        self.data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
+        self.criteria = _criteria(
+            url.method,
+            url.digest,
+            url.status,
+            url.regex,
+            url.regex_options,
+            url.regex_no_match,
+            url.regex_min_offset,
+            url.regex_max_offset,
+        )
         self.first_read, self.next_read = _read(config.connect_timeout), _read(read_timeout)
-        self.whole, self.part = _successes(criterion(url), url.path)
+        self.whole = _success(criterion(url), url.path, False)
 
 
 # These are the same for many servers. Shared, they take less memory and stay in the processor's cache.
@@ -332,21 +342,34 @@ def _read(timeout: float) -> Receive:
 
 
 @lru_cache(maxsize=1024)
-def _successes(criterion: str, path: str) -> tuple[Passed, Passed]:
-    return Passed(criterion, part=path), Passed(criterion, partial=True, part=path)
+def _success(criterion: str, path: str, is_partial: bool) -> Passed:
+    return Passed(criterion, partial=is_partial, part=path)
+
+
+@lru_cache(maxsize=1024)
+def _criteria(*_values: object) -> object:
+    """Return a key for these values that is faster to compare."""
+    return object()
 
 
 class Sequence:
     """The position in the list of urls. `timeouts`: searches in a row that took too long."""
 
-    __slots__ = ("_position", "_repeating", "_requests", "request", "timeouts")
+    __slots__ = ("_position", "_repeating", "_requests", "data", "request", "timeouts")
+    LIMIT: ClassVar[int] = CHUNK_SIZE
 
     def __init__(self, requests: tuple[Request, ...]) -> None:
         self._requests = requests
         self._repeating = False
         self._position = 0
         self.request = requests[0]
+        self.data = self.request.data
         self.timeouts = 0
+
+    def recognize(self, reply: bytes) -> Passed | None:
+        if self.timeouts or not GOOD_REPLIES.has(self.request.criteria, reply):
+            return None
+        return self.passed()
 
     def passed(self) -> Passed:
         """Advance after a success; return the verdict, which is `partial` before the last url."""
@@ -355,7 +378,8 @@ class Sequence:
         self._position = 0 if self._repeating or whole else self._position + 1
         self._repeating = False
         self.request = self._requests[self._position]
-        return request.whole if whole else request.part
+        self.data = self.request.data
+        return request.whole if whole else _success(request.whole.detail, request.url.path, True)
 
     def failed(self) -> None:
         self._repeating = True
@@ -371,16 +395,22 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
     request = memory.request
     url = request.url
     try:
-        yield request.connect
-        if not request.connect.data:
+        if request.hello is None and not config.proxy_protocol:
+            yield connection(config, request.data)
+        else:
+            yield connection(config)
             if config.proxy_protocol:
                 yield from send_proxy_header(config.proxy_protocol, config.target)
             if request.hello is not None:
                 yield request.hello
-            yield request.send
+            yield Send(request.data, config.connect_timeout)
+        reply = yield request.first_read
+        if (known := memory.recognize(reply)) is not None:
+            return known
         reader = ResponseReader(url.method != "HEAD")
         body = None if url.digest is None and url.regex is None else Body(url)
-        piece = reader.feed((yield request.first_read))
+        piece = reader.feed(reply)
+        is_whole = reader.complete and not reader.has_interim
         while True:
             if body is not None and body.take(piece):
                 yield from search(body, memory, is_whole=False)
@@ -397,6 +427,8 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
         memory.failed()
         raise
     if failed is None:
+        if is_whole:
+            GOOD_REPLIES.add(request.criteria, reply, with_body=body is not None or reader.length == CHUNKED)
         return memory.passed()
     memory.failed()
     return failed
@@ -455,6 +487,16 @@ def at_most(config: HttpCheckConfig) -> float:
     return max(config.delay_loop, 3.0 * config.connect_timeout)
 
 
+def opening(config: HttpGet) -> Connect | None:
+    return None if config.proxy_protocol else connection(config)
+
+
 CHECKER: Final = Checker(
-    "HTTP_GET", HttpGet, http_get, sharing_key=sharing_key, memory=sequence, at_most=at_most
+    "HTTP_GET",
+    HttpGet,
+    http_get,
+    sharing_key=sharing_key,
+    memory=sequence,
+    at_most=at_most,
+    exchanges=opening,
 )

@@ -12,7 +12,7 @@ from dns_server import Header, decode_query, encode_header
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keepalive_py.checkers.dns import DnsCheck, check_name, dns_check, prepare
+from keepalive_py.checkers.dns import DnsCheck, NextQuery, check_name, dns_check
 from keepalive_py.checkers.operations import OpenDatagram, Probe, ProbeFailed, Receive, Send
 from keepalive_py.config.schema.declarations import BadValue
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
@@ -25,10 +25,10 @@ CHECK = DnsCheck(target=TARGET, connect_timeout=2.0)
 
 def asked(probe: Probe) -> tuple[int, Send]:
     """Open the socket and read the query: its identifier and the wish that sent it."""
-    assert next(probe) == OpenDatagram(TARGET)
+    assert next(probe) == OpenDatagram(TARGET, timeout=2.0)
     sent = probe.send(None)
     assert isinstance(sent, Send)
-    assert probe.send(None) == Receive(4096, 2.0)
+    assert probe.send(None) == Receive(4096)
     return decode_query(sent.data).identifier, sent
 
 
@@ -46,27 +46,27 @@ def answer(identifier: int, rcode: int = 0, *, response: bool = True, truncated:
 
 
 def test_the_root_is_asked_for_its_soa_by_default() -> None:
-    _, sent = asked(dns_check(CHECK, prepare(CHECK)))
+    _, sent = asked(dns_check(CHECK, NextQuery(CHECK)))
     query = decode_query(sent.data)
     assert (query.name, query.type) == (".", RecordType.SOA)
 
 
 def test_what_is_configured_is_asked() -> None:
     check = DnsCheck(target=TARGET, connect_timeout=2.0, name="www.example.org", type=RecordType.AAAA)
-    query = decode_query(asked(dns_check(check, prepare(check)))[1].data)
+    query = decode_query(asked(dns_check(check, NextQuery(check)))[1].data)
     assert (query.name, query.type) == ("www.example.org.", RecordType.AAAA)
 
 
 @pytest.mark.parametrize("truncated", [False, True])
 def test_noerror_is_success_even_without_data(truncated: bool) -> None:
-    probe = dns_check(CHECK, prepare(CHECK))
+    probe = dns_check(CHECK, NextQuery(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, answer(identifier, truncated=truncated)) == PASSED
 
 
 @pytest.mark.parametrize("rcode", [Rcode.FORMERR, Rcode.SERVFAIL, Rcode.NXDOMAIN, Rcode.REFUSED, 15])
 def test_an_error_code_is_a_failure_at_once(rcode: int) -> None:
-    probe = dns_check(CHECK, prepare(CHECK))
+    probe = dns_check(CHECK, NextQuery(CHECK))
     identifier, _ = asked(probe)
     failed = Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {rcode})")
     assert verdict_after(probe, answer(identifier, rcode)) == failed
@@ -74,14 +74,14 @@ def test_an_error_code_is_a_failure_at_once(rcode: int) -> None:
 
 @given(st.binary(max_size=11))
 def test_short_packets_are_passed_over(packet: bytes) -> None:
-    probe = dns_check(CHECK, prepare(CHECK))
+    probe = dns_check(CHECK, NextQuery(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, packet) is None
     assert verdict_after(probe, answer(identifier)) == PASSED
 
 
 def test_other_identifiers_and_queries_are_passed_over() -> None:
-    probe = dns_check(CHECK, prepare(CHECK))
+    probe = dns_check(CHECK, NextQuery(CHECK))
     identifier, _ = asked(probe)
     assert verdict_after(probe, answer(identifier ^ 1, Rcode.REFUSED)) is None
     assert verdict_after(probe, answer(identifier, response=False)) is None
@@ -89,7 +89,7 @@ def test_other_identifiers_and_queries_are_passed_over() -> None:
 
 
 def test_identifiers_differ_from_one_query_to_the_next() -> None:
-    assert len({asked(dns_check(CHECK, prepare(CHECK)))[0] for _ in range(20)}) > 10
+    assert len({asked(dns_check(CHECK, NextQuery(CHECK)))[0] for _ in range(20)}) > 10
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_identifiers_differ_from_one_query_to_the_next() -> None:
     ],
 )
 def test_trouble_is_told_in_the_words_of_keepalived(answers: list[object], detail: str) -> None:
-    _, verdict = converse(dns_check(CHECK, prepare(CHECK)), *answers)
+    _, verdict = converse(dns_check(CHECK, NextQuery(CHECK)), *answers)
     assert isinstance(verdict, Failed)
     assert verdict.detail == detail
 

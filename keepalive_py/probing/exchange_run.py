@@ -1,0 +1,116 @@
+"""A probe that sends one request through io_uring, and ends if its checker recognizes a good reply.
+
+It judges nothing else: at any other reply, error or timeout a `ProbeRun` continues with the same socket.
+"""
+
+from __future__ import annotations
+
+import socket
+from socket import SocketType
+from typing import TYPE_CHECKING
+
+from keepalive_py.checkers.operations import Connect, Exchange, OpenDatagram
+from keepalive_py.health.verdict import Unknown, Verdict
+from keepalive_py.net import Endpoint
+from keepalive_py.probing.connection import RingConnection
+from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.probing.probe import ProbeRun
+from keepalive_py.probing.reactor import NOT_SCHEDULED
+from keepalive_py.probing.ring import Ring
+from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, open_probe_socket, sockaddr
+
+if TYPE_CHECKING:
+    from keepalive_py.probing.jobs import Job
+
+__all__ = ["ExchangeRun"]
+
+
+class ExchangeRun:
+    """Stands in for `ProbeRun`. `successor` is the one that has taken over the present run."""
+
+    __slots__ = (
+        "_address", "_chain", "_exchange", "_family", "_job", "_kind", "_ring", "_socket", "_source",
+        "_target", "_timeout", "_wheel", "slot", "successor",
+    )  # fmt: skip
+
+    def __init__(self, job: Job, ring: Ring, exchange: Exchange, opening: Connect | OpenDatagram) -> None:
+        self._job = job
+        self._ring = ring
+        self._wheel = job.scheduler.reactor.wheel
+        self._exchange = exchange
+        self._target, self._source, self._timeout = opening.target, opening.source, opening.timeout
+        self._kind = int(socket.SOCK_STREAM if type(opening) is Connect else socket.SOCK_DGRAM)
+        self._family = int(opening.target.family)
+        self._address = encode_sockaddr(sockaddr(opening.target, None))
+        self._socket: SocketType | None = None
+        self._chain = 0
+        self.successor: ProbeRun | None = None
+        self.slot = NOT_SCHEDULED
+
+    def begin(self, now: float) -> None:
+        try:
+            sock = self._socket = open_probe_socket(self._family, self._kind, self._source)
+        except LocalProbeError as error:
+            self._finish(Unknown(error.reason, error.detail))
+        else:
+            self._chain = self._ring.connect(self, sock, self._address, self._exchange.data)
+            self._wheel.put(self, now + self._timeout)
+
+    def on_completion(self, number: int) -> None:
+        sock, exchange, reply = self._socket, self._exchange, None
+        assert sock is not None
+        self._wheel.take(self)
+        self._chain = 0
+        if not number:
+            try:
+                reply = sock.recv(exchange.LIMIT)
+            except BlockingIOError:  # a datagram with a wrong checksum
+                pass
+            except OSError as error:
+                number = error.errno or 0
+            else:
+                if (verdict := exchange.recognize(reply)) is not None:
+                    self._socket = None
+                    sock.close()
+                    return self._job.scheduler.on_finished(self._job, verdict)
+        elif self._kind == socket.SOCK_DGRAM:
+            return self._start_over(sock)
+        return self._hand_over(reply)[1].on_completion(number)
+
+    def expire(self, now: float) -> None:
+        self._hand_over(None)[0].expire(now)
+
+    def _hand_over(self, reply: bytes | None) -> tuple[ProbeRun, RingConnection]:
+        job, sock, self._socket = self._job, self._socket, None
+        assert sock is not None
+        run = self.successor = ProbeRun(job.scheduler, self._finish)
+        connection = RingConnection(run.reactor, sock, self._kind, run.on_progress)
+        connection.take_over(self._chain, job.started, reply)
+        run.take_over(job.create_probe(), connection, job.started, job.max_duration)
+        return run, connection
+
+    def _start_over(self, sock: SocketType) -> None:
+        """Leave a datagram that did not leave this host to the generator: the ring does not tell whether
+        connect or send has failed."""
+        self._socket = None
+        sock.close()
+        self.successor = ProbeRun(self._job.scheduler, self._finish)
+        self.successor.start(self._job.create_probe(), self._job.max_duration)
+
+    def _finish(self, verdict: Verdict) -> None:
+        self.successor = None
+        self._job.scheduler.on_finished(self._job, verdict)
+
+    def abort(self) -> None:
+        """End without a verdict."""
+        self._wheel.take(self)
+        if self.successor is not None:
+            self.successor.abort()
+        elif self._socket is not None:
+            self._ring.cancel(self._chain)
+        self._socket = self.successor = None
+
+    def endpoints(self) -> tuple[Endpoint | None, SockAddr]:
+        if self.successor is not None:
+            return self.successor.endpoints()
+        return self._target, () if self._socket is None else self._socket.getsockname()
