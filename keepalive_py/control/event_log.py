@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
@@ -31,6 +32,7 @@ MAX_ENTRIES: Final = 4096
 MAX_CHANGES: Final = 8  # for each server
 
 Json = dict[str, Any]
+UNRENDERED: Final[Json] = {}
 
 
 class Entry:
@@ -43,7 +45,7 @@ class Entry:
         self.at = at
         self._event = None if isinstance(source, dict) else source
         self._json = b""
-        self._fields: Json = {"at": round(at, 3), **source} if isinstance(source, dict) else {}
+        self._fields: Json = {"at": round(at, 3), **source} if isinstance(source, dict) else UNRENDERED
 
     @property
     def is_rendered(self) -> bool:
@@ -112,7 +114,7 @@ class EventLog:
             self.counts[kind(type(event).__name__), event.reason.value] += 1
             entry = self._append(at, event)
             if isinstance(event, ServerEvent):
-                server = vs_name(event.vs), rs_name(event.vs, event.rs.endpoint)
+                server = sys.intern(vs_name(event.vs)), rs_name(event.vs, event.rs.endpoint)
                 self.changes[server] = (*self.changes.get(server, ())[1 - MAX_CHANGES :], entry)
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:

@@ -165,7 +165,17 @@ class CheckerState:
     a reload removed the check; later verdicts are ignored.
     """
 
-    __slots__ = ("requested_weight", "config", "failures", "history", "last", "state", "server", "successes")
+    __slots__ = (
+        "requested_weight",
+        "config",
+        "failures",
+        "history",
+        "last",
+        "saved_name",
+        "state",
+        "server",
+        "successes",
+    )
 
     def __init__(self, config: CheckConfig, *, up: bool, fresh: bool) -> None:
         self.config = config
@@ -174,6 +184,7 @@ class CheckerState:
         self.successes = 0
         self.requested_weight: int | None = None
         self.last: Verdict | None = None
+        self.saved_name = ""  # `saved_state` computes it once
         self.history: History | None = None
         self.server: ServerState | None = None
 
@@ -211,7 +222,7 @@ class CheckerState:
 
     def adopt(self, config: CheckConfig) -> None:
         """Continue with a changed configuration of the same check."""
-        self.config = config
+        self.config, self.saved_name = config, ""
         self.failures = min(self.failures, config.retry)
         self.successes = min(self.successes, config.rise - 1)
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
-from array import array
 from collections.abc import Iterator
+from struct import Struct
 from typing import Final, NamedTuple
 
 from keepalive_py.health.verdict import Failed, Passed, Verdict
 
 SIZE: Final = 16  # runs
+RECORD: Final = Struct("=df")  # end and duration
+KEPT: Final = slice(-(SIZE - 1) * RECORD.size, None)
 
 
 class Run(NamedTuple):
@@ -21,14 +23,12 @@ class Run(NamedTuple):
 
 
 class History:
-    """A ring buffer. The sign of a duration is the verdict: positive passed, negative failed, NaN unknown."""
+    """The sign of a duration is the verdict: positive passed, negative failed, NaN unknown."""
 
-    __slots__ = ("_ended", "_next", "_took")
+    __slots__ = ("_records",)
 
     def __init__(self) -> None:
-        self._next = 0
-        self._ended = array("d")
-        self._took = array("f")
+        self._records = b""
 
     def add(self, verdict: Verdict, started: float, ended: float) -> None:
         if isinstance(verdict, Passed):
@@ -37,26 +37,18 @@ class History:
             took = math.copysign(ended - started, -1.0)
         else:
             took = math.nan
-        if len(self._took) < SIZE:
-            self._took.append(took)
-            self._ended.append(ended)
-        else:
-            index = self._next
-            self._took[index], self._ended[index] = took, ended
-            self._next = (index + 1) % SIZE
+        self._records = self._records[KEPT] + RECORD.pack(ended, took)
 
     def runs(self) -> Iterator[Run]:
         """Return the runs, oldest first."""
-        count = len(self._took)
-        return (self.run((self._next + index) % count) for index in range(count))
-
-    def run(self, index: int) -> Run:
-        took = self._took[index]
-        if math.isnan(took):
-            return Run(self._ended[index], None, None)
-        return Run(self._ended[index], abs(took), math.copysign(1.0, took) > 0)
+        return (_run(*record) for record in RECORD.iter_unpack(self._records))
 
     @property
     def last(self) -> Run | None:
-        count = len(self._took)
-        return self.run((self._next - 1) % count) if count else None
+        return _run(*RECORD.unpack(self._records[-RECORD.size :])) if self._records else None
+
+
+def _run(ended: float, took: float) -> Run:
+    if math.isnan(took):
+        return Run(ended, None, None)
+    return Run(ended, abs(took), math.copysign(1.0, took) > 0)

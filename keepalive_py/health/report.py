@@ -77,7 +77,8 @@ class _Consequences:
             self.events.append(PartPassed(verdict=verdict, **about))
         if verdict.partial or not self.checker.up:  # more successes needed (`rise`)
             return
-        self._reweigh(verdict.weight)
+        if verdict.weight != self.checker.requested_weight:
+            self._reweigh(verdict.weight)
         if change in (Change.CONFIRMED, Change.RECOVERED):
             recovered = change is Change.RECOVERED
             self.events.append(CheckPassed(verdict=verdict, recovered=recovered, **about))
@@ -116,8 +117,9 @@ class _Consequences:
             server.since = self.now
             self.events += on_down(self.service, server, self.now, reason)
         # A check that is down requests no weight. No event: the server is out of the pool or held.
-        self.checker.requested_weight = None
-        server.change(weight=server.effective_weight())
+        if self.checker.requested_weight is not None:
+            self.checker.requested_weight = None
+            server.change(weight=server.effective_weight())
         if server.held:
             self.events += release_held(self.service, self.now)
         if self.was_alive or server.held:

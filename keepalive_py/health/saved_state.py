@@ -12,7 +12,6 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from keepalive_py import dataclasses
@@ -25,6 +24,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.quorum import has_gained, still_has
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.net import Endpoint
 
 __all__ = ["Due", "SavedState", "remembered"]
 
@@ -32,7 +32,7 @@ Json = dict[str, Any]
 Due = Callable[[CheckerState], float | None]  # when a check runs next, on the clock of `now`
 T = TypeVar("T")
 
-MAX_DIGESTS: Final = 2**17
+SCALARS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 MAX_DETAIL_LENGTH: Final = 200  # characters
 
 
@@ -62,7 +62,7 @@ def _server(server: ServerState, offset: float, due: Due) -> Json:
 
 
 def _check(checker: CheckerState, offset: float, due: Due) -> Json:
-    saved: Json = {"name": check_key(checker.config), "position": checker.state.name}
+    saved: Json = {"name": _name_of(checker), "position": checker.state.name}
     if not checker.up and (target := target_of(checker.config)):
         saved["failing"] = target
     next_run = due(checker)
@@ -102,17 +102,24 @@ def check_key(check: CheckConfig) -> str:
     return f"{check.KIND} {_digest(check.identity())}"
 
 
-@lru_cache(maxsize=MAX_DIGESTS)
+def _name_of(checker: CheckerState) -> str:
+    if not checker.saved_name:
+        checker.saved_name = check_key(checker.config)
+    return checker.saved_name
+
+
 def _digest(identity: tuple[object, ...]) -> str:
     return hashlib.sha256(_canonical(identity).encode()).hexdigest()[:16]
 
 
 def _canonical(value: object) -> str:
     """Return a text that is the same in every process; the order of sets is not."""
-    if isinstance(value, frozenset | set):
+    if isinstance(value, (tuple, list)):
+        return f"({','.join([repr(each) if type(each) in SCALARS else _canonical(each) for each in value])})"
+    if isinstance(value, (frozenset, set)):
         return "{" + ",".join(sorted(map(_canonical, value))) + "}"
-    if isinstance(value, tuple | list):
-        return "(" + ",".join(map(_canonical, value)) + ")"
+    if type(value) is Endpoint:  # as below; nearly every check has one
+        return f"Endpoint({value.address!r},{value.port})"
     if isinstance(value, enum.Enum):
         return value.name or str(value.value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
@@ -201,7 +208,7 @@ class SavedState:
 
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
         checks = _by_name(saved.checks)
-        pairs = [(checker, _pop(checks, check_key(checker.config))) for checker in server.checkers]
+        pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
         failing = {each.failing for replaced in checks.values() for each in replaced} - {""}
         for checker, saved_check in pairs:
             if saved_check is not None:

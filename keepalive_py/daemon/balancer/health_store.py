@@ -27,6 +27,7 @@ FILE: Final = Format("health.json", 1, marker="version")
 MAX_AGE: Final = 900.0  # seconds; older health says little about the servers now
 WRITE_DELAY: Final = 1.0  # seconds from a change to the write
 MAX_DUTY_CYCLE: Final = 0.1  # of the time that writing may take
+CONFIRMATION_DELAY: Final = 0.01  # seconds for each virtual server of the node
 MAX_WRITE_INTERVAL: Final = 60.0  # seconds
 
 
@@ -48,9 +49,10 @@ class HealthStore:
         self._next_run = next_run
         self._statistics = statistics
         self._dirty: set[ServiceState] = set()
-        self._encoded: dict[ServiceState, str] = {}
+        self._encoded: dict[ServiceState, bytes] = {}
         self._running = False
         self._write_interval = WRITE_DELAY
+        self._delay = MAX_WRITE_INTERVAL  # that the most urgent of the dirty services allows
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -73,11 +75,17 @@ class HealthStore:
             self._running = True
             self.mark_dirty(self._services())
 
-    def mark_dirty(self, services: Iterable[ServiceState]) -> None:
+    def mark_dirty(self, services: Iterable[ServiceState], delay: float = 0.0) -> None:
         """Save these soon."""
         if self._running:
             self._dirty.update(services)
-            self._schedule(self._write_interval)
+            self._delay = min(self._delay, delay)
+            self._schedule(max(self._write_interval, self._delay))
+
+    def mark_confirmed(self, services: Iterable[ServiceState]) -> None:
+        """Save first successes, which change no pool. A large node collects them for longer, or its first
+        round would encode each pool again for each of its servers."""
+        self.mark_dirty(services, CONFIRMATION_DELAY * len(self._services()))
 
     def _schedule(self, delay: float) -> None:
         """Write after `delay` seconds, unless a write is due earlier or in progress."""
@@ -103,7 +111,7 @@ class HealthStore:
 
     def _on_written(self, _task: asyncio.Task[None]) -> None:
         if self._running:
-            self._schedule(self._write_interval if self._dirty else MAX_WRITE_INTERVAL)
+            self._schedule(max(self._write_interval, self._delay) if self._dirty else MAX_WRITE_INTERVAL)
 
     async def write(self) -> None:
         await self._encode_dirty()
@@ -111,17 +119,17 @@ class HealthStore:
             "written": round(time.time(), 3),
             "statistics": self._statistics.as_json(),
         }
-        services = ",\n".join(self._encoded.values())
-        text = f'{FILE.encode(header)[:-1]}, "services": [\n{services}\n]}}\n'
-        self.writes += await asyncio.to_thread(self.directory.write, FILE.name, text.encode())
+        start = f'{FILE.encode(header)[:-1]}, "services": [\n'.encode()
+        content = b"".join((start, b",\n".join(self._encoded.values()), b"\n]}\n"))
+        self.writes += await asyncio.to_thread(self.directory.write, FILE.name, content)
 
     async def _encode_dirty(self) -> None:
         """Encode the changed services, and forget those that were removed."""
-        dirty, self._dirty = self._dirty, set()
+        dirty, self._dirty, self._delay = self._dirty, set(), MAX_WRITE_INTERVAL
         services = self._services()
         time_slice, now, wall = TimeSlice(), self._clock(), time.time()
         for service in [service for service in services if service in dirty]:
-            self._encoded[service] = json.dumps(remembered(service, now, wall, self._next_run))
+            self._encoded[service] = json.dumps(remembered(service, now, wall, self._next_run)).encode()
             if await time_slice.checkpoint():
                 now, wall = self._clock(), time.time()
         if len(self._encoded) != len(services):

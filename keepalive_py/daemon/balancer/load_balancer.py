@@ -29,6 +29,7 @@ from keepalive_py.daemon.balancer.reload_changes import (
     move_services,
     removed_servers,
 )
+from keepalive_py.daemon.balancer.result_batch import ResultBatch
 from keepalive_py.daemon.balancer.server_order import ServerOrder
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.daemon.balancer.takeover import recall_from
@@ -42,7 +43,7 @@ from keepalive_py.dataplane.table_task import TableTask
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health import lifecycle, suspension
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.events import CheckPassed, Event
+from keepalive_py.health.events import Event
 from keepalive_py.health.membership import settle
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields
@@ -92,7 +93,9 @@ class LoadBalancer:
         self.index: dict[ServiceState, int] = {}
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
         self.event_log = event_log or EventLog()
-        self.probes = host.create_probes(engine, self.on_check_result)
+        self.probes = host.create_probes(engine, self._collect_result)
+        self._batch: ResultBatch | None = None
+        engine.after_round = self._after_round
         self.event_checks = EventChecks(self.on_event_result, host.open_bfd)
         self.overrides = OverrideStore(state, self.event_log, self.on_override)
         self.flow_expiry = FlowExpiry(self, dataplane.name, state)
@@ -228,6 +231,7 @@ class LoadBalancer:
         with log.guard("the end of the checks"):
             for subscription in list(self.probes.subscriptions.values()):
                 self.engine.remove(subscription)
+            self._flush_results()
         with log.guard("the guards"):
             self.guards.close()
         with log.guard("the table"):
@@ -249,20 +253,40 @@ class LoadBalancer:
 
     def on_check_result(self, checker: CheckerState, verdict: Verdict, started: float, ended: float) -> float:
         """Handle the result of a check. Returns the seconds until its next run."""
+        delay = self._collect_result(checker, verdict, started, ended)
+        self._flush_results()
+        return delay
+
+    def _collect_result(self, checker: CheckerState, verdict: Verdict, started: float, ended: float) -> float:
         checker.remember(verdict, started, ended)
         delay, events = report(checker, verdict, ended)
-        if events:
-            self.handle_events(events)
-        service = checker.server.service if checker.server is not None else None
-        if service is not None and (events or checker.failures):
-            is_news = any(type(each) is not CheckPassed or each.recovered for each in events)
-            if is_news and service in self.index:  # it is not while a reload moves the services
-                self.writer.mark_dirty(self.index[service])
-                with log.guard("the guards"):
-                    self.guards.watch((service,))
-            with log.guard("the health store"):
-                self.health_store.mark_dirty((service,))
+        if (events or checker.failures) and checker.server is not None and checker.server.service is not None:
+            if self._batch is None:
+                self._batch = ResultBatch(ended)
+            self._batch.add(checker.server.service, events)
         return delay
+
+    def _after_round(self) -> None:
+        """While routine checks are behind, the engine's next round follows at once."""
+        if self._batch is not None and self._batch.is_due(self.engine.clock(), self.engine.routine_lag()):
+            with log.guard("the results of checks"):
+                self._flush_results()
+
+    def _flush_results(self) -> None:
+        batch, self._batch = self._batch, None
+        if batch is None:
+            return
+        if batch.events:
+            self.handle_events(batch.events)
+        changed = [each for each in batch.changed if each in self.index]  # not while a reload moves them
+        for service in changed:
+            self.writer.mark_dirty(self.index[service])
+        with log.guard("the guards"):
+            self.guards.watch(changed)
+        with log.guard("the health store"):
+            if batch.changed or batch.failing:
+                self.health_store.mark_dirty((*batch.changed, *batch.failing))
+            self.health_store.mark_confirmed(batch.confirmed)
 
     def on_event_result(self, checker: CheckerState, verdict: Verdict) -> None:
         """Handle a result of FILE_CHECK or BFD_CHECK. They can report after the checks have ended."""
@@ -271,6 +295,7 @@ class LoadBalancer:
 
     def handle_events(self, events: Sequence[Event]) -> None:
         """Log the events now; the components get them when the table follows them."""
+        self._flush_results()  # they happened earlier
         self.writer.notify_after(events)
         log_events(events)
         with log.guard("the event log"):
@@ -311,10 +336,11 @@ class LoadBalancer:
 
 
 def log_events(events: Iterable[Event]) -> None:
+    guard, info = log.guard("the log"), log.logger.info  # binds the logger once for all lines
     for event in events:
-        with log.guard("the log"):
+        with guard:
             if (line := event_messages.log_line(event)) is not None:
-                log.info(line, **fields(event))
+                info(line, **fields(event))
 
 
 def describe_activation(services: Sequence[ServiceState]) -> str:
