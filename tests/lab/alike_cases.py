@@ -57,8 +57,8 @@ def send_stray(chain, host, asked):
 
 def test_a_segment_beyond_the_window_ends_no_connection(chain):
     ended = []
-    for port, method in ((80, "NAT"), (81, "FNAT")):
-        chain.run(service(4, port, method=method))
+    for port, method, beside in ((80, "NAT", ""), (81, "FNAT", ""), (82, "NAT", service(4, 81, to_port=1))):
+        chain.run(service(4, port, method=method), beside)
         for host in (chain.client, chain.server):
             connection = chain.connect(port=port)
             send_stray(chain, host, lambda connection=connection: ask(connection))

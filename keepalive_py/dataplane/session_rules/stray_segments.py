@@ -1,7 +1,8 @@
 """Segments that conntrack finds invalid, such as one beyond the window. Pure.
 
 nf_tables does not translate them. The stack that gets one would answer with a reset that ends the connection.
-So they are dropped. NAT by IPVS passes them on, and the receiver drops them.
+So they are dropped. NAT by IPVS passes them on, and the receiver drops them. They are marked as untracked,
+or conntrack would take them for a new connection on their way out, and give them another port.
 """
 
 from __future__ import annotations
@@ -16,12 +17,17 @@ from keepalive_py.net import Address, Endpoint, Protocol, family_of
 from keepalive_py.plan.table import ServiceKey
 
 PRIORITY = -20  # before the firewall, which may reject them
+PASSING_PRIORITY = 90  # after the firewall, and before IPVS
 
 
 def table(
-    services: Iterable[ServiceKey], local: Collection[Address], servers: Collection[Endpoint]
+    services: Iterable[ServiceKey],
+    local: Collection[Address],
+    servers: Collection[Endpoint],
+    passed: Iterable[ServiceKey] = (),
 ) -> Objects:
-    """`local`: the local addresses of FULLNAT. `servers`: those of NAT."""
+    """`local`: the local addresses of FULLNAT. `servers`: those of NAT with nftables. `passed`: the
+    services of NAT with IPVS."""
     built = Objects()
     # A SYN cannot end a connection, and the answer to one is invalid if the node sees only that direction.
     is_stray = rule.has_bits(rule.STATE, rule.STATE_INVALID) + rule.of_protocol(Protocol.TCP)
@@ -40,4 +46,12 @@ def table(
             built.chains[name] = Chain(
                 (is_stray + rule.jump(f"{name}_stray"),), Hook("filter", hook, PRIORITY)
             )
+    if rules := [
+        rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet) + rule.is_in(found) + rule.NOTRACK
+        for kind, found in add_service_sets(built, "passed", passed)
+    ]:
+        built.chains["passed_stray"] = Chain(tuple(rules))
+        built.chains["passed"] = Chain(
+            (is_stray + rule.jump("passed_stray"),), Hook("filter", objects.INPUT, PASSING_PRIORITY)
+        )
     return built

@@ -44,6 +44,7 @@ class Needs:
         self.local: set[Address] = set()
         self.nat_servers: set[Endpoint] = set()
         self.persistent: dict[ServiceKey, int] = {}
+        self._by_ipvs_nat: list[ServiceKey] = []
         self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
         self._pooled: list[ServiceKey] = []  # with local addresses of their family
         self._groups: dict[str | None, set[Family]] = {}
@@ -64,6 +65,8 @@ class Needs:
             self._mixed.update(keys if methods - OWN_PORT else ())
         elif methods and not methods & OWN_PORT:
             self.direct += keys
+        elif methods:
+            self._by_ipvs_nat += (key for key in keys if key.protocol in (Protocol.TCP, None))
         if is_fullnat and vs.local_address_group not in self._groups:
             local = local_addresses(vs, self._config)
             self._groups[vs.local_address_group] = set(map(family_of, local))
@@ -103,7 +106,7 @@ class Needs:
         # conntrack sees one direction of DR and TUN, and finds good segments invalid.
         tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
         tracked = [key for key in tracked if key not in self._mixed]
-        tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers)
+        tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers, self._by_ipvs_nat)
         if not settings.nftables_unowned:
             guarded = ((), {}, self._pooled) if self._in_ipvs else (self.translated, self.persistent, ())
             tables[FLUSH_GUARD] = flush_guard.table(*guarded)

@@ -105,6 +105,7 @@ DROP, ACCEPT, RETURN = (
 )
 RESET: Final = expression("reject", type=1)
 PORT_UNREACHABLE: Final = expression("reject", type=2, icmp_code=b"\1")
+NOTRACK: Final = expression("notrack")
 COUNT: Final = expression("counter")
 
 

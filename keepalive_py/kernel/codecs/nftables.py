@@ -81,6 +81,7 @@ EXPRESSIONS: Final = {
     "bitwise": Layout("sreg dreg len mask xor op"),
     "cmp": Layout("sreg op data"),
     "counter": Layout("bytes packets"),
+    "notrack": Layout(""),
     "ct": Layout("dreg key direction sreg"),
     "dup": Layout("sreg_addr sreg_dev"),
     "dynset": Layout("set set_id op sreg_key sreg_data timeout expr"),
