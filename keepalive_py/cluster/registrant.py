@@ -54,6 +54,11 @@ class Registrant:
         except EtcdError as error:
             warn(f"cannot deregister: {error}; the server may stay in its pool while its checks pass")
 
+    async def remove(self) -> None:
+        """Take the server out, also if its key has ended with its lease. Raises EtcdError."""
+        self._lease = (await self._client.get(self._name)).lease
+        await self._deregister()
+
     async def _create(self) -> None:
         self._lease = await self._client.grant_lease(self._seconds)
         await self._client.put(self._name, SERVER.encode({"weight": self._weight}), self._lease)

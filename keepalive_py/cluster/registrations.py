@@ -126,7 +126,7 @@ class Registrations:
                     where=f"pool {pool}",
                     evidence=", ".join(names) + (" and more" if len(lapses.kept) > MAX_NAMED else ""),
                     remedy="check `keepalive-ctl register` on them, and their way to etcd; to remove one, "
-                    "put its key and delete it with etcdctl",
+                    "run that command with --remove",
                 )
 
     # ------------------------------------------------------------ keys

@@ -176,6 +176,11 @@ async def test_servers_beyond_the_limit_stay_until_they_deregister(nodes, etcd, 
     etcd.control("put", keys[1], "{}")
     etcd.control("del", keys[1])
     await until(lambda: pools(node) == [[3, 4]])
+    words = f"register shop 127.0.0.3:{port} --cluster web --endpoint {etcd.urls[0]} --remove"
+    await asyncio.to_thread(
+        subprocess.check_call, [sys.executable, "-m", "keepalive_py.cli.ctl", *words.split()]
+    )
+    await until(lambda: pools(node) == [[4]])
 
 
 async def test_register_takes_its_key_back_from_a_second_command(etcd):

@@ -39,6 +39,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help="remove it SECONDS after its last sign of life (default 15)",
     )
+    parser.add_argument(
+        "--remove", action="store_true", help="remove a server whose `register` no longer runs, and exit"
+    )
     for name, what in (
         ("ca", "certificates that sign those of etcd"),
         ("certificate", "own certificate"),
@@ -70,7 +73,8 @@ def run(args: argparse.Namespace) -> int:
         user=args.user, password_file=args.password_file,
     )  # fmt: skip
     check_access(block)
-    asyncio.run(register(block, f"{SERVERS}{args.pool}/{args.server}", args.weight, args.lease))
+    name = f"{SERVERS}{args.pool}/{args.server}"
+    asyncio.run(register(block, name, args.weight, args.lease, removes=args.remove))
     return 0
 
 
@@ -85,13 +89,17 @@ def check_access(block: Cluster) -> None:
             raise KeepaliveError(f"the password would be sent to {url} in clear text: use https")
 
 
-async def register(block: Cluster, name: str, weight: int, seconds: int) -> None:
+async def register(block: Cluster, name: str, weight: int, seconds: int, *, removes: bool = False) -> None:
     """Keep the key until SIGTERM or SIGINT. Raises KeepaliveError if etcd does not answer at the start."""
     stopped, gateway = asyncio.Event(), Gateway(block)
     registrant = Registrant(EtcdClient(gateway, f"{PREFIX}{block.name}/"), block, name, weight, seconds)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
     try:
+        if removes:
+            await registrant.remove()
+            print(f"{name.removeprefix(SERVERS)} is not registered now")
+            return
         await registrant.start()
         print(f"registered as {name.removeprefix(SERVERS)}", flush=True)
         await registrant.run(stopped, lambda text: print(f"keepalive-ctl: {text}", file=sys.stderr))
