@@ -9,6 +9,7 @@ from pathlib import Path
 
 from keepalive_py import __version__
 from keepalive_py.cli import ctl, options
+from keepalive_py.cli.help import TASKS
 
 DAEMON = """\
 checks the real servers of a Linux Virtual Server and keeps the IPVS table of the kernel up to date.
@@ -21,6 +22,31 @@ FILES = {
     "/run/keepalive_py/control.sock": "the socket of keepalive-ctl",
     "/var/lib/keepalive_py": "saved health, overrides and configurations",
 }
+DAEMON_STATUSES = {
+    "0": "Success; also if the daemon runs already, and for -t without a configuration file.",
+    "1": "The command line is wrong, the dataplane is missing, or a pid or log file cannot be created.",
+    "2": "The configuration lacks a required value.",
+    "4": "There is no permission for the IPVS table or the pid files. With -t: only fatal problems.",
+    "5": "With -t: other errors.",
+    "6": "The configuration or a required include is missing. With -t: also scripts without script security.",
+    "69": "Another program manages the IPVS table.",
+    "70": "A bug; KEEPALIVE_PY_DEBUG=1 shows where.",
+    "204": "Out of memory.",
+}
+CTL_STATUSES = {
+    "0": "Success.",
+    "1": "The command has failed or was refused, or what it tests does not hold.",
+    "2": "The command line is wrong, or no daemon answers. For checks try and toa verify: the test cannot "
+    "run. For local-addresses: an address is nearly full.",
+    "3": "A reload waits for confirmation.",
+    "70": "A bug; KEEPALIVE_PY_DEBUG=1 shows where.",
+    "130": "The command was interrupted.",
+}
+OTHER_STATUSES = """\
+doctor has the statuses of a monitoring plugin: 0 no problem, 1 warning, 2 critical, 3 unknown.
+config check has those of keepalive-py -t.
+config diff exits with 1 for a difference; it and config export exit with 2 for errors in a file.
+"""
 
 
 def escape(text: str) -> str:
@@ -54,6 +80,8 @@ def daemon_page() -> str:
         *(describe(flag) for flag in options.FLAGS if not flag.hidden),
         ".SH OPTIONS THAT KEEPALIVED DOES NOT HAVE\n",
         *map(describe, options.OWN_FLAGS),
+        ".SH EXIT STATUS\n",
+        *(item(status, text) for status, text in DAEMON_STATUSES.items()),
         ".SH FILES\n",
         *(item(path, text) for path, text in FILES.items()),
         ".SH SEE ALSO\n.BR keepalive\\-ctl (8),\n.BR keepalived.conf (5),\n.BR ipvsadm (8)\n",
@@ -61,7 +89,7 @@ def daemon_page() -> str:
 
 
 def commands(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
-    """Yield every parser that runs a command, in the order of --help."""
+    """Yield every parser that runs a command."""
     groups = [action for action in parser._actions if isinstance(action, argparse._SubParsersAction)]
     if not groups:
         yield parser
@@ -92,7 +120,11 @@ def ctl_page() -> str:
         "inspect and control keepalive-py",
         "[OPTION...] COMMAND [ARGUMENT...]",
         f".SH DESCRIPTION\n{escape(parser.description or '')}\n.SH COMMANDS\n",
+        *(item(task, ", ".join(names)) for task, names in TASKS.items()),
         *map(describe_command, commands(parser)),
+        ".SH EXIT STATUS\n",
+        *(item(status, text) for status, text in CTL_STATUSES.items()),
+        f".PP\n{escape(OTHER_STATUSES)}\n",
         ".SH SEE ALSO\n.BR keepalive\\-py (8)\n",
     )
 

@@ -17,13 +17,14 @@ from keepalive_py import __version__
 from keepalive_py.cli.client import VARIABLE, NotAnswered, control_argument
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.former_names import add_former_names
+from keepalive_py.cli.help import TaskFormatter
 from keepalive_py.cli.output import safe_output
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.atomic_write import open_null
 
-# The files of `commands/`, in the order of --help.
+# The files of `commands/`. `help.TASKS` gives the order of --help.
 FILES = (
     "daemon.status",
     "doctor",
@@ -198,10 +199,11 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
         prog="keepalive-ctl",
         description="Inspect and control keepalive-py on an LVS node, and work with its configuration.",
         epilog="`keepalive-ctl COMMAND --help` shows options and examples.",
+        formatter_class=TaskFormatter,
     )
     parser.add_argument("--version", action="version", version=f"keepalive-ctl {__version__}")
     control_argument(parser, default=os.environ.get(VARIABLE) or control_name())
-    top = parser.add_subparsers(metavar="COMMAND", required=True)
+    top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
     for command in commands(word):
         group, _, word = command.name.rpartition(" ")

@@ -1,7 +1,6 @@
 """`keepalive-ctl completion`: complete command lines in bash and zsh.
 
-The script has a word list for each command, taken from the parsers. zsh reads the same script through its
-bashcompinit.
+The script has a word list for each command, taken from the parsers. An argument that has no list is a file.
 """
 
 from __future__ import annotations
@@ -16,43 +15,61 @@ from keepalive_py.config.build import language
 
 Words = Mapping[tuple[str, ...], list[str]]  # by command: the words that may follow; by option: its values
 
-BASH = """\
-# Completion of keepalive-ctl and keepalive-py for bash; made by `keepalive-ctl completion`.
+FILES = "<files>"  # in the place of words: the value is a path
+WORDS = """\
+# Completion of keepalive-ctl and keepalive-py; made by `keepalive-ctl completion`.
 _keepalive_py_words() {{
     case "$1" in
 {cases}
+        daemon) echo "{options}" ;;
     esac
 }}
 
-_keepalive_ctl() {{
-    local command="" word at values current="${{COMP_WORDS[COMP_CWORD]}}"
-    for ((at = 1; at < COMP_CWORD; at++)); do
-        word="${{COMP_WORDS[at]}}"
+# Prints what may follow the program $1 and the words from $3 on. $2 is the beginning of the next word.
+_keepalive_py_choices() {{
+    local program="${{1##*/}}" current="$2" command="" word="" values
+    shift 2
+    for word in "$@"; do
         [[ -n "$(_keepalive_py_words "$command $word")" ]] && command="$command $word"
     done
-    values="$(_keepalive_py_words "$command|${{COMP_WORDS[COMP_CWORD - 1]}}")"
+    [[ "$program" == keepalive-py ]] && command=daemon
+    values="$(_keepalive_py_words "$command|$word")"
+    [[ "$values" == "{files}" ]] && return
     [[ -n "$values" ]] || values="$(_keepalive_py_words "$command")"
-    mapfile -t COMPREPLY < <(compgen -W "$values" -- "$current")
-    [[ "$current" == -* || ${{#COMPREPLY[@]}} -gt 0 ]] || mapfile -t COMPREPLY < <(compgen -f -- "$current")
+    for word in $(printf %s "$values"); do
+        [[ "$word" == "$current"* && ("$word" != -* || -n "$current") ]] && printf '%s\\n' "$word"
+    done
 }}
 
-_keepalive_py() {{
-    local current="${{COMP_WORDS[COMP_CWORD]}}"
-    if [[ "$current" == -* ]]; then
-        mapfile -t COMPREPLY < <(compgen -W "{options}" -- "$current")
-    else
-        mapfile -t COMPREPLY < <(compgen -f -- "$current")
-    fi
-}}
+"""
+BASH = """\
+_keepalive_ctl() {
+    local current="${COMP_WORDS[COMP_CWORD]#=}" before=("${COMP_WORDS[@]:1:COMP_CWORD-1}")
+    mapfile -t COMPREPLY < <(_keepalive_py_choices "${COMP_WORDS[0]}" "$current" "${before[@]}")
+    [[ "$current" == -* || ${#COMPREPLY[@]} -gt 0 ]] || mapfile -t COMPREPLY < <(compgen -f -- "$current")
+    [[ "${COMPREPLY[0]-}" != --*= ]] || compopt -o nospace +o filenames 2>/dev/null
+}
+
+_keepalive_py() { _keepalive_ctl; }
 
 complete -o filenames -F _keepalive_ctl keepalive-ctl
 complete -o filenames -F _keepalive_py keepalive-py
 """
+ZSH_HEAD = "#compdef keepalive-ctl keepalive-py\n"
 ZSH = """\
-#compdef keepalive-ctl keepalive-py
-autoload -Uz bashcompinit && bashcompinit
-# zsh has no mapfile; this one does what the functions below need
-mapfile() { COMPREPLY=("${(@f)$(cat)}"); }
+_keepalive_ctl() {
+    local -a before=("${(@)words[2,CURRENT-1]}") choices
+    compset -P 1 '--*=' && before+=("${IPREFIX%=}")
+    choices=($(_keepalive_py_choices "$words[1]" "$PREFIX" "$before[@]"))
+    (($#choices)) || { _files; return }
+    compadd -S '' -- ${(M)choices:#*=}
+    compadd -- ${choices:#*=}
+    return 0
+}
+
+compdef _keepalive_ctl keepalive-ctl keepalive-py
+# As a file of $fpath this text runs at the first Tab, and has to answer it.
+[[ -z "${compstate[context]-}" ]] || _keepalive_ctl
 """
 
 
@@ -66,8 +83,8 @@ def run(args: argparse.Namespace) -> int:
     from keepalive_py.cli.ctl import argument_parser  # ctl imports this module
 
     words = dict(_commands(argument_parser(), (), sorted(language(REGISTRY).owners)))
-    text = BASH.format(cases="\n".join(_cases(words)), options=" ".join(daemon_options()))
-    print(text if args.shell == "bash" else ZSH + text, end="")
+    text = WORDS.format(files=FILES, cases="\n".join(_cases(words)), options=" ".join(daemon_options()))
+    print(text + BASH if args.shell == "bash" else ZSH_HEAD + text + ZSH, end="")
     return 0
 
 
@@ -78,9 +95,9 @@ def _commands(
     words: list[str] = []
     for action in parser._actions:
         words += [option for option in action.option_strings if option.startswith("--")]
-        if action.option_strings and action.choices:
+        if action.option_strings and action.nargs != 0:
             for option in action.option_strings:
-                yield (*path, option), [str(choice) for choice in action.choices]
+                yield (*path, option), [str(choice) for choice in action.choices or (FILES,)]
         if isinstance(action, argparse._SubParsersAction):
             words += action.choices
             for name, below in action.choices.items():

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+import runpy
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -60,3 +63,20 @@ def test_zsh_reads_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert text.startswith("#compdef keepalive-ctl keepalive-py\n")
     if shutil.which("zsh"):
         assert subprocess.run(["zsh", "-n"], input=text, text=True, timeout=30).returncode == 0
+
+
+def test_the_help_has_each_command_under_one_task(capsys):
+    with pytest.raises(SystemExit):
+        main(["--help"])
+    listed = re.findall(r"(?m)^    ([a-z-]+)", capsys.readouterr().out)
+    assert listed[0] == "status"
+    assert sorted(listed) == sorted({command.name.split()[0] for command in commands()})
+
+
+def test_the_manual_page_has_the_exit_statuses_of_the_reference():
+    root = Path(__file__).parents[3]
+    page = runpy.run_path(str(root / "packaging/manual.py"))["daemon_page"]().partition(".SH EXIT STATUS")[2]
+    section = (
+        (root / "docs/reference-api.md").read_text().partition("## Exit statuses")[2].partition("\n## ")[0]
+    )
+    assert re.findall(r"(?m)^\.B (\d+)", page) == re.findall(r"(?m)^\| (\d+)", section) != []

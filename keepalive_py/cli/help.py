@@ -1,0 +1,28 @@
+"""The commands of `keepalive-ctl --help`, by task."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+__all__ = ["TASKS", "TaskFormatter"]
+
+TASKS: Final = {
+    "Every day": ("status", "servers", "why", "drain", "undrain", "reload", "doctor"),
+    "Look closer": (
+        "services", "checks", "events", "vrrp", "table", "sessions", "local-addresses", "dashboard",
+    ),
+    "Change servers and configuration": ("weight", "disable", "enable", "overrides", "config"),
+    "Run a cluster": ("cluster", "announcer", "render", "ecmp"),
+    "On a real server": ("register", "toa"),
+    "Install, try and remove": ("version", "takeover", "token", "completion", "lab", "clean-up"),
+}  # fmt: skip
+
+
+class TaskFormatter(argparse.HelpFormatter):
+    def _format_action(self, action: argparse.Action) -> str:
+        if not isinstance(action, argparse._SubParsersAction):
+            return super()._format_action(action)
+        lines = {each.dest: self._format_action(each) for each in self._iter_indented_subactions(action)}
+        groups = {task: "".join(lines.get(name, "") for name in names) for task, names in TASKS.items()}
+        return "\n".join(f"  {task}:\n{text}" for task, text in groups.items() if text)
