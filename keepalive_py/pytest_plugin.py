@@ -6,6 +6,7 @@ keepalive_py, so it imports the package only when a fixture is used.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 import sys
@@ -60,12 +61,14 @@ with contextlib.suppress(ImportError):
     async def mock_pair(tmp_path: Path, virtual_clock: VirtualClock) -> AsyncIterator[StartPair]:
         """Start two or more daemons on one simulated network and the virtual clock."""
         from keepalive_py.testing import run_pair
+        from keepalive_py.testing.loops import require_loop
 
         async with contextlib.AsyncExitStack() as stack:
 
             async def start(
                 config: str | Path | Mapping[str, str | Path], *names: str, **options: Any
             ) -> Pair:
+                require_loop(virtual_clock.loop)
                 home = new_directory(tmp_path, "pair")
                 options = {"directory": home, "clock": virtual_clock, **with_own_directory(options, tmp_path)}
                 return await stack.enter_async_context(run_pair(config, *names, **options))
@@ -93,7 +96,7 @@ with contextlib.suppress(ImportError):
 class StartDaemon(Protocol):
     """`config` is a text or a path. The options are those of keepalive_py.testing.run_daemon."""
 
-    def __call__(self, config: str | Path, **options: Any) -> Awaitable[Daemon]: ...
+    def __call__(self, config: str | Path = "", **options: Any) -> Awaitable[Daemon]: ...
 
 
 class StartPair(Protocol):
@@ -130,8 +133,12 @@ def with_own_directory(options: dict[str, Any], directory: Path) -> dict[str, An
 def daemon_starter(stack: contextlib.AsyncExitStack, directory: Path, **defaults: Any) -> StartDaemon:
     """Return a function that starts daemons, each with a directory of its own. `stack` stops them."""
     from keepalive_py.testing import run_daemon
+    from keepalive_py.testing.loops import require_loop
 
-    async def start(config: str | Path, **options: Any) -> Daemon:
+    loop = asyncio.get_running_loop()
+
+    async def start(config: str | Path = "", **options: Any) -> Daemon:
+        require_loop(loop)
         home = new_directory(directory, "daemon")
         daemon = run_daemon(
             config, **{"directory": home, **defaults, **with_own_directory(options, directory)}

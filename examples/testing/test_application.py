@@ -5,6 +5,8 @@ from pathlib import Path
 
 from aiohttp import web
 
+from keepalive_py.testing import DescribedServer
+
 CONFIG = Path(__file__).parent / "production" / "keepalived.conf"
 SHOP = "TCP 192.0.2.10:443"
 ONE, TWO = "10.0.0.1:443", "10.0.0.2:443"
@@ -23,7 +25,8 @@ def create_shop(health_path: str = "/health", seconds: float = 0.0) -> web.Appli
 
 
 async def test_the_application_passes_its_checks(live_daemon, virtual_clock):
-    lb = await live_daemon(CONFIG, backends=create_shop(), clock=virtual_clock)
+    servers = [DescribedServer(each, app=create_shop(), tls=True) for each in (ONE, TWO)]
+    lb = await live_daemon(CONFIG, servers=servers, clock=virtual_clock)
     await lb.advance(20)
     await lb.expect_service(SHOP, {ONE: 1, TWO: 1})
     assert lb.backend(ONE).requests[0].startswith(b"GET /health ")

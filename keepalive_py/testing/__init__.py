@@ -10,9 +10,12 @@
 | `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
 | `servers`, `dialogues`, `application` | servers with switchable behaviour, and what they speak |
 | `backends`, `redirection` | which of them plays a real server, and how its checks get there |
+| `described`, `proxy_header` | real servers as the test describes them |
+| `checkout`, `reading` | the files that stand for /etc/keepalived, and what is refused of them |
+| `spellings`, `names`, `criteria`, `doubts` | what a test can ask for, and warnings that it shows little |
 | `functions` | the functions of PYTHON_CHECK, without a worker |
 | `verdicts` | checks with results that the test sets |
-| `clock`, `threads` | the virtual time of an event loop |
+| `clock`, `threads`, `loops` | the virtual time of an event loop |
 | `records`, `events` | what has happened, as a test asks for it and a failure shows it |
 | `former_names` | the names of earlier releases |
 
@@ -28,34 +31,45 @@ Only the host is replaced: configuration, health, plan, table writer, announcer,
 daemon's own. What is exported here is stable, the rest is not.
 """
 
+from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.errors import ConfigError
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.daemon import Daemon, run_daemon
+from keepalive_py.testing.described import DescribedServer
 from keepalive_py.testing.dialogues import Answer
-from keepalive_py.testing.events import RecordedEvent
+from keepalive_py.testing.doubts import KitWarning
+from keepalive_py.testing.events import Mark, RecordedEvent
 from keepalive_py.testing.former_names import add_former_names
 from keepalive_py.testing.functions import run_function
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.pair import Pair, run_pair
 from keepalive_py.testing.records import Mail, WebhookCall
 from keepalive_py.testing.servers import DatagramServer, Server, self_signed
+from keepalive_py.testing.spellings import UnknownName
 
 __all__ = [
     "PASSED",
     "Answer",
+    "ConfigError",
     "Daemon",
     "DatagramServer",
+    "DescribedServer",
     "Failed",
+    "KitWarning",
     "Mail",
+    "Mark",
     "MemoryDataplane",
     "MemoryNetwork",
+    "Options",
     "Pair",
     "Passed",
     "Reason",
     "RecordedEvent",
     "Server",
     "Unknown",
+    "UnknownName",
     "VirtualClock",
     "WebhookCall",
     "run_daemon",

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from keepalive_py.testing.dialogues import read_request
 from keepalive_py.testing.servers import Server
 
 __all__ = ["ApplicationServer"]
@@ -27,8 +28,8 @@ class ApplicationServer(Server):
         if self.behaviour == "fail":
             await super()._converse(reader, writer)
             return
-        request = await reader.readuntil(b"\r\n\r\n")
-        self.requests.append(request)
+        if (request := await read_request(self, reader, writer)) is None:
+            return
         # A Unix socket delivers at once. So when the loop is idle, the application waits for time to pass.
         ours, theirs = socket.socketpair()
         end = _ApplicationEnd(theirs, writer)
@@ -55,7 +56,7 @@ class ApplicationServer(Server):
 async def _wait_closed(reader: asyncio.StreamReader) -> None:
     try:
         await reader.read(-1)
-    except ConnectionError:
+    except OSError:
         return
 
 

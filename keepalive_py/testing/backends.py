@@ -15,8 +15,10 @@ from keepalive_py.config.model import Config
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.testing.application import ApplicationServer
 from keepalive_py.testing.dialogues import Answer
+from keepalive_py.testing.names import table_name
 from keepalive_py.testing.sandbox import Sandbox, inside
 from keepalive_py.testing.servers import DatagramServer, Server
+from keepalive_py.testing.spellings import canonical, unknown
 
 __all__ = ["Backend", "BackendChoice", "Backends"]
 
@@ -41,12 +43,15 @@ class Target(NamedTuple):
 
 class Backend:
     """`is_ours`: the kit has made the server, so it speaks neither TLS nor the PROXY protocol. `derived` are
-    the answers that the kit took from the checks; None if the test has chosen the content."""
+    the answers that the kit took from the checks; None if the test has chosen the content. A described
+    server has a `protocol`, and an `authority` if the kit has made its certificate."""
 
     def __init__(self, server: Server, *, is_ours: bool, derived: dict[str, Answer] | None = None) -> None:
         self.server = server
         self.is_ours = is_ours
         self.derived = derived
+        self.protocol = ""
+        self.authority: str | None = None
 
     @property
     def has_content(self) -> bool:
@@ -65,7 +70,7 @@ class Backends:
         if isinstance(chosen, BackendChoice):  # an application is a mapping, too
             self._common = chosen
         elif chosen is not None:
-            self._named = chosen
+            self._named = {canonical(name).rpartition(" ")[2]: each for name, each in chosen.items()}
         for name, choice in self._named.items():
             if not isinstance(choice, BackendChoice):
                 raise TypeError(f"the backend for {name} is no scripted server and no aiohttp application")
@@ -80,10 +85,10 @@ class Backends:
         known = {
             name for config in configs for server, check in _checks(config) for name in _names(server, check)
         }
-        if unknown := self._named.keys() - known:
+        if unused := self._named.keys() - known:
             listed = ", ".join(sorted(name for name in known if name.rpartition(":")[2].isdecimal()))
             raise LookupError(
-                f"backends: no check goes to {', '.join(sorted(unknown))}; checked: {listed or 'none'}"
+                f"backends: no check goes to {', '.join(sorted(unused))}; checked: {listed or 'none'}"
             )
 
     async def configure(self, config: Config, sandbox: Sandbox) -> None:
@@ -91,7 +96,7 @@ class Backends:
         order = list(SERVER_KINDS)
         with inside(None):
             for server, check in sorted(_checks(config), key=lambda pair: order.index(pair[1].KIND)):
-                target = _target(check)
+                target = target_of(check)
                 if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
                     continue
                 if target not in self._backends:
@@ -125,7 +130,7 @@ class Backends:
         is_datagram = kind in DATAGRAM_KINDS
         if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
             return Backend(choice, is_ours=False)
-        _raise_descriptor_limit()
+        raise_descriptor_limit()
         if isinstance(choice, web.Application) and kind in ("http", "tcp"):
             backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_ours=True)
         else:
@@ -149,7 +154,7 @@ class Backends:
             return next((each for each in backends if each.server.behaviour != "blackhole"), None) or next(
                 iter(backends), None
             )
-        return self._backends.get(_target(check))
+        return self._backends.get(target_of(check))
 
     def of_host(self, address: Address) -> list[Backend]:
         """Return the backends over TCP that have an address."""
@@ -162,15 +167,25 @@ class Backends:
     def find(self, name: str, kind: str | None) -> Server:
         """Return the backend at ADDRESS:PORT, or else the one that the checks of this real server go to.
         Raises LookupError."""
+        protocol, _, place = canonical(name).rpartition(" ")
+        name = table_name(place, {*self._by_server, *(str(target.endpoint) for target in self._backends)})
         at_name = [target for target in self._backends if str(target.endpoint) == name]
         for targets in (at_name, self._by_server.get(name, [])):
-            for target in targets:
-                if kind in (None, self._backends[target].server.kind):
-                    return self._backends[target].server
-        listed = ", ".join(
-            f"{target.endpoint} ({each.server.kind})" for target, each in self._backends.items()
-        )
-        raise LookupError(f"no backend for {name}; backends: {listed or 'none'}")
+            for target in sorted(
+                targets, key=lambda each: bool(protocol) and each.is_datagram != (protocol == "UDP")
+            ):
+                backend = self._backends[target]
+                if kind in (None, backend.protocol or backend.server.kind):
+                    return backend.server
+        known = [
+            f"{target.endpoint} ({each.protocol or each.server.kind})"
+            for target, each in self._backends.items()
+        ]
+        raise unknown("backend for", name, known, "backends")
+
+    def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
+        """Tell whether nothing listens where the table sends clients. None: by any protocol and port."""
+        return False
 
     async def aclose(self) -> None:
         for backend in self._backends.values():
@@ -190,7 +205,7 @@ def _checks(config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
             )
 
 
-def _target(check: NetworkCheckConfig) -> Target:
+def target_of(check: NetworkCheckConfig) -> Target:
     return Target(check.target, SERVER_KINDS[check.KIND] in DATAGRAM_KINDS)
 
 
@@ -216,7 +231,7 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
     backend.derived = dict(answers)
 
 
-def _raise_descriptor_limit() -> None:
+def raise_descriptor_limit() -> None:
     """Each backend needs two descriptors, and the usual limit is 1024."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

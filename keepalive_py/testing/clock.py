@@ -21,6 +21,7 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
 
+from keepalive_py.testing.loops import require_loop
 from keepalive_py.testing.threads import Threads
 
 T = TypeVar("T")
@@ -110,6 +111,7 @@ class VirtualClock:
         await self._settle(IDLE_TIMEOUT)
 
     async def _settle(self, thread_timeout: float) -> None:
+        require_loop(self.loop)
         await self._run_callbacks()
         began = time.monotonic()
         while in_progress := self._work_in_progress():

@@ -13,11 +13,12 @@ from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY, BgpAnnounc
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.config.model import Config, GlobalDefs
+from keepalive_py.config.model import Config, GlobalDefs, SslFiles
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.snmp.subagent import DEFAULT_SOCKET, parse_socket
+from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.sandbox import Sandbox
 
 __all__ = ["Confinement", "may_reach_url"]
@@ -38,9 +39,12 @@ class Confinement:
     """A path that is not the test's own moves below `directory`/root. With `shares_loopback` other nodes have
     the same loopback addresses."""
 
-    def __init__(self, sandbox: Sandbox, directory: Path, *, shares_loopback: bool) -> None:
+    def __init__(
+        self, sandbox: Sandbox, directory: Path, checkout: Checkout, *, shares_loopback: bool
+    ) -> None:
         self._sandbox = sandbox
         self._directory = directory
+        self._checkout = checkout
         self._shares_loopback = shares_loopback
 
     def path(self, path: str | os.PathLike[str]) -> Path:
@@ -58,6 +62,7 @@ class Confinement:
         return replace(
             config,
             global_defs=self._globals(config.global_defs),
+            ssl=config.ssl and self._client_certificate(config.ssl),
             track_files={name: self._move(file, "path") for name, file in config.track_files.items()},
             vrrp_instances={name: _with_keys(instance) for name, instance in config.vrrp_instances.items()},
             extensions={
@@ -76,6 +81,18 @@ class Confinement:
     def _move(self, block: Any, *fields: str) -> Any:
         paths = {name: getattr(block, name) for name in fields}
         return replace(block, **{name: str(self.path(path)) for name, path in paths.items() if path})
+
+    def _client_certificate(self, files: SslFiles) -> SslFiles:
+        """Checks go without a certificate that only the real nodes have."""
+        ca, certificate, key = (
+            path and self._checkout.path(path) for path in (files.ca, files.certificate, files.key)
+        )
+        written = filter(None, (files.certificate, files.key))
+        if not all(
+            self._sandbox.owns_path(path) or os.path.exists(self._checkout.path(path)) for path in written
+        ):
+            certificate = key = None
+        return replace(files, ca=ca, certificate=certificate, key=key)
 
     def _globals(self, settings: GlobalDefs) -> GlobalDefs:
         switches = () if self.may_reach_snmp(settings.snmp_socket) else SNMP_SWITCHES

@@ -8,35 +8,40 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from keepalive_py import dataclasses
 from keepalive_py.aliases.names import VIP_STATES
 from keepalive_py.aliases.python import word
 from keepalive_py.announcer.component import Announcer, block_of
+from keepalive_py.checkers import REGISTRY
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.service_state import ServerState
 from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
 from keepalive_py.probing.reactor import TICK
 from keepalive_py.testing.backends import BackendChoice, Backends
+from keepalive_py.testing.checkout import Values
 from keepalive_py.testing.clock import VirtualClock
+from keepalive_py.testing.described import DescribedServer, create_backends
 from keepalive_py.testing.events import RecordedEvent, format_criteria
 from keepalive_py.testing.expectations import Expectations
 from keepalive_py.testing.faults import Faults
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
 from keepalive_py.testing.in_process import InProcessDaemon, load_runnable
+from keepalive_py.testing.loops import require_loop
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.records import Mail, Records, WebhookCall
 from keepalive_py.testing.sandbox import Sandbox, inside
 from keepalive_py.testing.servers import RUNNING_SERVERS, Server
+from keepalive_py.testing.spellings import UnknownName, address_name, canonical, choose, service_name
 from keepalive_py.testing.threads import Threads
 from keepalive_py.testing.verdicts import Verdicts
 from keepalive_py.vrrp.interface.wanted import VRRP_MARK
@@ -46,8 +51,6 @@ __all__ = ["Daemon", "create_daemon", "run_daemon"]
 T = TypeVar("T")
 DrainRequest = Callable[[DrainRequests, Mapping[str, Any], str], Awaitable[object]]
 
-CONFIG_FILE: Final = "given.conf"  # for a configuration that is given as text
-
 
 class Daemon(Faults, Expectations):
     """A daemon on a simulated host. Created by `run_daemon`, by the fixtures `mock_daemon` and `live_daemon`,
@@ -56,6 +59,7 @@ class Daemon(Faults, Expectations):
     def __init__(self, runtime: InProcessDaemon, environment: InProcessEnvironment) -> None:
         self.runtime = runtime
         self.environment = environment
+        self._loop = asyncio.get_running_loop()
         self._was_started = self._is_running = False
         self._killed: list[asyncio.Task[None]] = []
 
@@ -149,6 +153,7 @@ class Daemon(Faults, Expectations):
 
     async def wait_synced(self) -> None:
         """Wait until the table is as configured, or every change was tried."""
+        require_loop(self._loop)
         if self.environment.clock is not None:
             await self.environment.clock.settle()
         if self._is_running:
@@ -156,6 +161,7 @@ class Daemon(Faults, Expectations):
 
     async def _run(self, work: Awaitable[T]) -> T:
         """Do work of the daemon, in its sandbox."""
+        require_loop(self._loop)
         with self._inside():
             task = asyncio.ensure_future(work)
         clock = self.environment.clock
@@ -210,20 +216,35 @@ class Daemon(Faults, Expectations):
         """Return the states of checks. Raises LookupError if there are none."""
         if not self._was_started:
             self._require_running()
-        servers = [(state.vs, real) for state in self.balancer.services for real in state.servers]
+        kind = check and choose("kind of check", check, REGISTRY)
+        wanted = canonical(server), service and canonical(service)
         checkers = [
             checker
-            for vs, real in servers
-            if service in (None, str(vs.endpoint), vs_name(vs))
-            and server in (str(real.rs.endpoint), rs_name(vs, real.rs.endpoint))
+            for real in self._servers(wanted[1], wanted[0])
             for checker in real.checkers
-            if check in (None, checker.config.KIND)
+            if kind in (None, checker.config.KIND)
         ]
         if not checkers:
             criteria = format_criteria({"real server": server, "of service": service, "with a": check})
-            names = ", ".join(sorted({str(real.rs.endpoint) for _, real in servers}))
-            raise LookupError(f"no check of {criteria}; real servers: {names or 'none'}")
+            names = ", ".join(sorted({str(real.rs.endpoint) for real in self._servers(None, None)}))
+            text = f"no check of {criteria}; real servers: {names or 'none'}"
+            try:
+                self.environment.names.require(wanted[1], wanted[0], kind)
+            except UnknownName as error:
+                text += f"\n{error}"
+            raise UnknownName(text)
         return checkers
+
+    def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
+        """Return those that two canonical names select. None selects all."""
+        names = self.environment.names
+        return [
+            real
+            for state in (self.balancer.services if self.runtime.assembly else ())
+            if names.is_service(service, name := service_name(state.vs))
+            for real in state.servers
+            if names.is_server(server, name, str(real.rs.endpoint))
+        ]
 
     # State.
 
@@ -293,19 +314,23 @@ class Daemon(Faults, Expectations):
         if self.environment.clock is not None:
             self.environment.clock.busy.append(self._pending_work)
 
-    async def reload(self, config: str | os.PathLike[str] | None = None) -> bool:
-        """Reload the file, another file (a path) or a text. Returns False if the configuration was rejected
-        and the running one stays."""
+    @property
+    def refusal(self) -> str:
+        """Why the last reload was refused, or ""."""
+        rejected = self.runtime.reloader.rejected
+        return "" if rejected is None else rejected.why
+
+    async def reload(
+        self, config: str | os.PathLike[str] | None = None, *, values: Values | None = None
+    ) -> bool:
+        """Reload the file or template, another one (a path), or a text in its place. Returns False if the
+        configuration was rejected and the running one stays."""
         self._require_running()
-        if isinstance(config, str):
-            self.runtime.set_config(self.environment.directory / CONFIG_FILE, config)
-        elif config is not None:
-            self.runtime.set_config(Path(config))
+        self.runtime.set_source(config, values)
         self._note("reload")
-        reloads = self.balancer.statistics.reloads
         await self._run(self.runtime.reloader.reload())
         await self.wait_synced()
-        return self.balancer.statistics.reloads > reloads
+        return self.runtime.reloader.rejected is None
 
     async def drain(self, address: str | None = None) -> None:
         """Drain a virtual address, or the whole node, as `keepalive-ctl drain --force` does. Raises
@@ -325,7 +350,7 @@ class Daemon(Faults, Expectations):
             "seconds": 0,
             "reason": "",
             "node": not address,
-            "vip": address,
+            "vip": address and address_name(address),
         }
         try:
             await self._run(request(requests, fields, "the test"))
@@ -394,7 +419,7 @@ class Daemon(Faults, Expectations):
 
 @asynccontextmanager
 async def run_daemon(
-    config: str | os.PathLike[str],
+    config: str | os.PathLike[str] = "",
     *,
     sockets: bool = True,
     clock: VirtualClock | None = None,
@@ -406,6 +431,10 @@ async def run_daemon(
     backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
     run_scripts: bool = True,
     reach: Iterable[str | os.PathLike[str]] = (),
+    servers: Iterable[DescribedServer] | None = None,
+    template: str | os.PathLike[str] | None = None,
+    values: Values | None = None,
+    config_id: str | None = None,
 ) -> AsyncIterator[Daemon]:
     """Run a daemon in this process until the end of the block. `config` is a text, or the path of a file.
 
@@ -413,10 +442,16 @@ async def run_daemon(
     time. `dataplane`: for example the one that an earlier daemon left. `backends` play the real servers of
     checks with sockets. With `run_scripts`, MISC_CHECK and PYTHON_CHECK run as the user of the test,
     without script security; no other script runs. `reach` names what the daemon may touch beyond the test's
-    own (see Sandbox). Raises ConfigError for a configuration with errors, with `strict` False only if it
-    cannot be run.
+    own (see Sandbox). `servers` describes all servers that exist, in place of `backends`. With `values`, or a
+    name that ends in .j2, `config` is a template; so is the file `template`. `config_id` is for `@id` lines.
+    Raises ConfigError if the daemon would not start, and with `strict` if it would lose a part of the file.
     """
-    played = Backends(backends) if sockets or backends is not None else None
+    played = create_backends(backends, servers) or (Backends() if sockets else None)
+    options = options or Options()
+    if config_id is not None:
+        options = dataclasses.replace(options, config_id=config_id)
+    if clock is not None:
+        require_loop(clock.loop)
     async with AsyncExitStack() as stack:
         environment = InProcessEnvironment(
             directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-"))),
@@ -428,7 +463,7 @@ async def run_daemon(
             Programs(runs_checks=run_scripts),
             Sandbox(reach),
         )
-        daemon = create_daemon(config, environment, options or Options(), strict=strict)
+        daemon = create_daemon(config, environment, options, template, values, strict=strict)
         if played is not None:
             played.check_names([environment.programs.config])
             stack.push_async_callback(
@@ -442,11 +477,16 @@ async def run_daemon(
 
 
 def create_daemon(
-    config: str | os.PathLike[str], environment: InProcessEnvironment, options: Options, *, strict: bool
+    config: str | os.PathLike[str],
+    environment: InProcessEnvironment,
+    options: Options,
+    template: str | os.PathLike[str] | None,
+    values: Values | None,
+    *,
+    strict: bool,
 ) -> Daemon:
     """Read the configuration. Raises ConfigError with all errors."""
-    path = environment.directory / CONFIG_FILE if isinstance(config, str) else Path(config)
-    if isinstance(config, str):
-        path.write_text(config)
-    options = dataclasses.replace(options, config_file=str(path), dump_dir=str(environment.directory))
-    return Daemon(InProcessDaemon(options, environment, load_runnable(options, strict=strict)), environment)
+    options = dataclasses.replace(options, dump_dir=str(environment.directory))
+    options = environment.checkout.first_options(options, config, template, values)
+    ready = load_runnable(options, environment.checkout, strict=strict)
+    return Daemon(InProcessDaemon(options, environment, ready), environment)

@@ -38,6 +38,7 @@ class Script(Protocol):
     """The part of a server that its dialogue uses."""
 
     behaviour: str
+    is_strict: bool
     answers: dict[str, Answer]
     requests: list[bytes]
 
@@ -53,15 +54,29 @@ async def echo(_: Script, reader: StreamReader, writer: StreamWriter) -> None:
         await writer.drain()
 
 
+async def read_request(server: Script, reader: StreamReader, writer: StreamWriter) -> bytes | None:
+    """Return the head of an HTTP request. Anything else gets the status 400."""
+    request = await reader.read(1)
+    is_http = request.isalpha()  # a TLS ClientHello is not, for example
+    if is_http and server.is_strict:
+        request += await reader.readuntil(b"\r")
+        is_http = b" HTTP/1." in request
+    if not is_http:
+        writer.write(Answer(400, b"not HTTP\n").encode())
+        return None
+    while not request.endswith(b"\r\n\r\n"):
+        request += await reader.readuntil(b"\n")
+    server.requests.append(request)
+    return request
+
+
 async def http(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
     """Send the answer for the path of the request, or that for ""."""
-    request = await reader.read(1)
-    if not request.isalpha():  # a TLS ClientHello, for example
-        writer.write(Answer(400, b"not HTTP\n").encode())
+    if (request := await read_request(server, reader, writer)) is None:
         return
-    request += await reader.readuntil(b"\r\n\r\n")
-    server.requests.append(request)
     path = request.split(b" ", 2)[1].decode(errors="replace")
+    if server.is_strict and path not in server.answers:
+        path = path.partition("?")[0]
     answer = server.answers.get(path, server.answers[""])
     if server.behaviour == "fail":
         answer = Answer(503, b"set to fail\n")
@@ -112,6 +127,24 @@ async def agent(server: Script, reader: StreamReader, writer: StreamWriter) -> N
     await reader.read(-1)  # a close with unread data would reset the connection
 
 
+async def lines(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
+    """Greet with the answer for "", then send the one for each line. Any other line ends the connection."""
+    writer.write(server.answers[""].body)
+    while data := await reader.read(65536):
+        server.requests.append(data)
+        for line in filter(None, data.decode(errors="replace").splitlines()):
+            if line not in server.answers:
+                return
+            writer.write(server.answers[line].body)
+
+
+async def opaque(_: Script, reader: StreamReader, writer: StreamWriter) -> None:
+    """Stand for a protocol that the kit does not speak, with an answer that no other check accepts."""
+    await reader.read(65536)
+    writer.write(bytes(4))
+
+
 DIALOGUES: Final[dict[str, Dialogue]] = {
     "tcp": echo, "http": http, "tls": http, "smtp": smtp, "redis": redis, "agent": agent,
+    "lines": lines, "opaque": opaque,
 }  # fmt: skip

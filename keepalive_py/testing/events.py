@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from keepalive_py.aliases.names import EVENT_KINDS
 from keepalive_py.aliases.python import word
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.events import CheckEvent, Event, ServerEvent
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import kind
 from keepalive_py.health.messages.names import vs_name
+from keepalive_py.testing.spellings import service_name
 
 MAX_EVENTS_SHOWN: Final = 20
+NUMBERS: Final = itertools.count(1)  # of all events and marks, in their order
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """A moment between two events, for `since`."""
+
+    number: int = field(default_factory=NUMBERS.__next__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +33,7 @@ class RecordedEvent:
     (FWM 7, [group]:0); `text`: the line of the log, if the event has one.
 
     Events of VRRP have `instance` and `state`, those of a virtual address `address`. `node` is the name of
-    the node in a pair."""
+    the node in a pair. `full_service` also has the protocol or family."""
 
     at: float
     kind: str
@@ -36,6 +46,8 @@ class RecordedEvent:
     instance: str = ""
     state: str = ""
     address: str = ""
+    full_service: str = field(default="", compare=False, repr=False)
+    number: int = field(default_factory=NUMBERS.__next__, compare=False, repr=False)
 
     def __str__(self) -> str:
         start = f"{self.at:9.3f} s  " + (f"{self.node}  " if self.node else "")
@@ -57,15 +69,12 @@ def recorded_event(event: Event, start_time: float, node: str) -> RecordedEvent:
         event.check.KIND if isinstance(event, CheckEvent) else "",
         event_messages.log_line(event) or "",
         node,
+        full_service=service_name(vs),
     )
 
 
 def format_criteria(criteria: Mapping[str, str | None]) -> str:
     return ", ".join(f"{name} {value}" for name, value in criteria.items() if value is not None)
-
-
-def matches(event: RecordedEvent, criteria: Mapping[str, str | None]) -> bool:
-    return all(value is None or getattr(event, name) == value for name, value in criteria.items())
 
 
 def format_events(events: Iterable[RecordedEvent]) -> str:

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final, TypeVar
 
+from keepalive_py.health.service_state import ServerState
 from keepalive_py.health.verdict import Reason
+from keepalive_py.testing import doubts
+from keepalive_py.testing.criteria import FIELDS, Criteria, instance_name
 from keepalive_py.testing.events import (
+    Mark,
     RecordedEvent,
-    format_criteria,
+    Weights,
     format_difference,
     format_events,
-    matches,
 )
+from keepalive_py.testing.host import InProcessEnvironment
+from keepalive_py.testing.names import table_name
+from keepalive_py.testing.spellings import UnknownName, address_name, canonical, choose, unknown
+from keepalive_py.vrrp.protocol.states import RouterState
 
 T = TypeVar("T")
 
@@ -29,6 +36,8 @@ class Expectations:
     In real time they wait up to `within` seconds. On a virtual clock they decide at once, after all that is
     possible without time passing.
     """
+
+    environment: InProcessEnvironment
 
     @property
     def events(self) -> list[RecordedEvent]:
@@ -58,27 +67,70 @@ class Expectations:
     async def states(self) -> dict[str, str]:
         raise NotImplementedError
 
+    async def advance(self, seconds: float) -> None:
+        raise NotImplementedError
+
+    def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
+        raise NotImplementedError
+
+    def mark(self) -> Mark:
+        """Return this moment, for `since`."""
+        return Mark()
+
     async def expect_table(
         self, expected: Mapping[str, Mapping[str, int]], *, within: float = TIMEOUT
     ) -> None:
         """Expect exactly these services, real servers and weights."""
         __tracebackhide__ = True
-        table = await self._poll(self.table, lambda table: table == expected, within)
-        if table != expected:
-            text = format_difference(expected, table)
+        table = await self._poll(self.table, lambda table: table == self._as_in(table, expected), within)
+        if table != (meant := self._as_in(table, expected)):
+            text = format_difference(meant, table)
             self._fail(f"the table is not as expected (- expected, + present):\n{text}")
+        doubts.warn("expect_table shows little", self._doubts_about_table(None))
 
     async def expect_service(
         self, service: str, servers: Mapping[str, int], *, within: float = TIMEOUT
     ) -> None:
-        """Expect exactly these real servers with these weights for one service."""
+        """Expect exactly these real servers with these weights for one service, or for all of a group."""
         __tracebackhide__ = True
-        table = await self._poll(self.table, lambda table: table.get(service) == servers, within)
-        if table.get(service) != servers:
-            is_missing = service not in table
-            text = format_difference({service: servers}, {} if is_missing else {service: table[service]})
-            others = f"\nservices: {', '.join(table) or 'none'}" if is_missing else ""
+
+        def is_met(table: Weights) -> bool:
+            return all(
+                table.get(name) == each for name, each in self._as_in(table, {service: servers}).items()
+            )
+
+        table = await self._poll(self.table, is_met, within)
+        if not is_met(table):
+            meant = self._as_in(table, {service: servers})
+            present = {name: table[name] for name in meant if name in table}
+            text = format_difference(meant, present)
+            others = "" if present else f"\n{unknown('service', service, table, 'services')}"
             self._fail(f"{service} is not as expected (- expected, + present):\n{text}{others}")
+        doubts.warn("expect_service shows little", self._doubts_about_table(canonical(service)))
+
+    def _as_in(self, table: Weights, expected: Weights) -> Weights:
+        """Return `expected` in the spelling of the table. Raises UnknownName."""
+        meant: dict[str, dict[str, int]] = {}
+        for written, servers in expected.items():
+            name = table_name(written, table)
+            members = () if name in table else self.environment.names.entries(name) & table.keys()
+            for service in members or [name]:
+                own = f"{service.partition(' ')[0]} "  # the protocol
+                weights = {
+                    table_name(canonical(each).removeprefix(own), table.get(service, ())): weight
+                    for each, weight in servers.items()
+                }
+                if service in meant or len(weights) < len(servers):
+                    raise UnknownName(f"{service}, or a server of it, is named twice")
+                meant[service] = weights
+        return meant
+
+    def _doubts_about_table(self, service: str | None) -> Iterator[str]:
+        """Checks whose results the test sets have nothing to prove."""
+        if (backends := self.environment.backends) is not None:
+            servers = self._servers(service, None)
+            yield from doubts.about_checks((each for each in servers if each.alive), are_real=True)
+            yield from doubts.about_clients(servers, backends)
 
     async def expect_event(
         self,
@@ -91,23 +143,19 @@ class Expectations:
         instance: str | None = None,
         state: str | None = None,
         address: str | None = None,
+        since: Mark | RecordedEvent | None = None,
         within: float = TIMEOUT,
     ) -> RecordedEvent:
         """Expect an event that matches, and return the last one."""
         __tracebackhide__ = True
-        criteria = _criteria(
-            kind,
-            reason,
-            server=server,
-            service=service,
-            check=check,
-            instance=instance,
-            state=state,
-            address=address,
-        )
-        events = await self._poll(lambda: self._matching_events(criteria), bool, within)
+        criteria = Criteria.read(
+            kind, self.environment.names, self._events_since(None), server=server, service=service,
+            reason=reason, check=check, instance=instance, state=state, address=address,
+        )  # fmt: skip
+        events = await self._poll(lambda: self._matching_events(criteria, since), bool, within)
         if not events:
-            self._fail(f"no event with {format_criteria(criteria)}")
+            await self._require_known(criteria)  # only now: a reload may have brought the name meanwhile
+            self._fail(f"no event with {criteria}{' since the mark' if since else ''}")
         return events[-1]
 
     async def expect_no_event(
@@ -121,45 +169,71 @@ class Expectations:
         instance: str | None = None,
         state: str | None = None,
         address: str | None = None,
+        since: Mark | RecordedEvent | None = None,
+        lasting: float = 0.0,
     ) -> None:
-        """Expect that no event so far matches."""
+        """Expect that no event so far matches, nor one in the next `lasting` seconds, which pass."""
         __tracebackhide__ = True
-        criteria = _criteria(
-            kind,
-            reason,
-            server=server,
-            service=service,
-            check=check,
-            instance=instance,
-            state=state,
-            address=address,
-        )
-        events = await self._matching_events(criteria)
-        if events:
-            self._fail(f"there is an event with {format_criteria(criteria)}:\n  {events[-1]}")
+        criteria = Criteria.read(
+            kind, self.environment.names, self._events_since(None), server=server, service=service,
+            reason=reason, check=check, instance=instance, state=state, address=address,
+        )  # fmt: skip
+        if lasting and not self.is_real_time:
+            await self.advance(lasting)
+        if events := await self._poll(lambda: self._matching_events(criteria, since), bool, lasting):
+            self._fail(f"there is an event with {criteria}:\n  {events[-1]}")
+        await self._require_known(criteria)
+        doubts.warn(f"expect_no_event({kind!r}) shows little", self._doubts_about(criteria))
+
+    def _doubts_about(self, criteria: Criteria) -> Iterator[str]:
+        servers, backends = self._servers(criteria.service, criteria.server), self.environment.backends
+        yield from doubts.about_kind(criteria.kind, servers, criteria.check, are_real=backends is not None)
+        if backends is not None and criteria.kind in doubts.CHECKED_KINDS:
+            yield from doubts.about_clients(servers, backends)
+        if "instance" in FIELDS[criteria.kind] and not self.environment.names.instances:
+            yield "the configuration has no vrrp_instance"
+        if criteria.kind.startswith(("vip_", "uplink")) and not self.environment.names.prefixes:
+            yield "the configuration has no bgp_announcer"
 
     async def expect_announced(self, *addresses: str, within: float = TIMEOUT) -> None:
         """Expect exactly these virtual addresses to be announced. Draining ones do not count."""
         __tracebackhide__ = True
-        expected = set(addresses)
+        expected, names = set(map(address_name, addresses)), self.environment.names
         states = await self._poll(self.announcements, lambda states: _announced(states) == expected, within)
         if _announced(states) != expected:
             lines = [f"  {address:20} {state}" for address, state in sorted(states.items())]
             lines = lines or ["  no VIPs"]
             self._fail("\n".join([f"expected to be announced: {sorted(expected)}", *lines]))
+        if not names.prefixes and not states:
+            doubts.warn("expect_announced shows little", ["the configuration has no bgp_announcer"])
 
     async def expect_state(self, instance: str, state: str, *, within: float = TIMEOUT) -> None:
         """Expect a VRRP instance to be MASTER, BACKUP or FAULT."""
         __tracebackhide__ = True
+        known = self.environment.names.instances
+        instance, state = instance_name(instance, known), choose("state", state, RouterState.__members__)
         states = await self._poll(self.states, lambda states: states.get(instance) == state, within)
         if states.get(instance) != state:
             listed = ", ".join(f"{name} is {present}" for name, present in states.items())
-            self._fail(f"expected {instance} to be {state}, but {listed or 'no instance runs'}")
+            advice = "" if instance in known else f"; {unknown('vrrp_instance', instance, known)}"
+            self._fail(f"expected {instance} to be {state}, but {listed or 'no instance runs'}{advice}")
 
-    async def _matching_events(self, criteria: Mapping[str, str | None]) -> list[RecordedEvent]:
+    async def _matching_events(
+        self, criteria: Criteria, since: Mark | RecordedEvent | None
+    ) -> list[RecordedEvent]:
         await self.wait_synced()
+        return [each for each in self._events_since(since) if criteria.matches(each, self.environment.names)]
+
+    def _events_since(self, since: Mark | RecordedEvent | None) -> list[RecordedEvent]:
+        if not isinstance(since, Mark | RecordedEvent | None):
+            raise TypeError(f"`since` is the result of mark() or expect_event(), not {since!r}")
         others = (event for event in self.history if event.node == self.name and not event.service)
-        return [event for event in (*self.events, *others) if matches(event, criteria)]
+        events = (*self.events, *others, *self.environment.records.logged)
+        return [event for event in events if since is None or event.number > since.number]
+
+    async def _require_known(self, criteria: Criteria) -> None:
+        if not await self._matching_events(criteria, None):
+            criteria.require_known(self.environment.names)
 
     async def _poll(self, read: Callable[[], Awaitable[T]], is_met: Callable[[T], bool], within: float) -> T:
         """Return the first value that meets the condition, or the last one."""
@@ -173,13 +247,6 @@ class Expectations:
     def _fail(self, text: str) -> None:
         __tracebackhide__ = True
         raise AssertionError(f"{self.name and f'{self.name}: '}{text}\n{format_events(self.history)}")
-
-
-def _criteria(
-    kind: str, reason: Reason | str | None, *, server: str | None, service: str | None, **more: str | None
-) -> dict[str, str | None]:
-    reason = reason.value if isinstance(reason, Reason) else reason
-    return {"kind": kind, "server": server, "service": service, "reason": reason, **more}
 
 
 def _announced(states: Mapping[str, str]) -> set[str]:

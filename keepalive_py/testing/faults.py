@@ -8,9 +8,11 @@ from pathlib import Path
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint
 from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.testing.doubts import warn
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
 from keepalive_py.testing.programs import require_name
 from keepalive_py.testing.sandbox import inside
+from keepalive_py.testing.spellings import canonical, choose, service_name, unknown
 
 __all__ = ["Faults"]
 
@@ -45,24 +47,24 @@ class Faults:
     def fail_clients(self, server: str, reason: Reason | str = Reason.REFUSED) -> None:
         """Let the clients of the real server ADDRESS:PORT fail, whatever its checks say: "refused", "timeout"
         or "unreachable". Only a virtual server with observe_clients notices. Raises ValueError."""
-        if Reason(reason) not in (Reason.REFUSED, Reason.TIMEOUT, Reason.UNREACHABLE):
-            raise ValueError(
-                f"clients are refused, or get timeout or unreachable, not {Reason(reason).value}"
-            )
-        self.environment.client_faults[self._real_server(server)] = Reason(reason)
+        fault = Reason(choose("fault of clients is", reason, ("refused", "timeout", "unreachable")))
+        self.environment.client_faults.update(dict.fromkeys(self._real_servers(server), fault))
         self.host.clients.changed.set()
         self._note(f"clients of {server} fail")
 
     def recover_clients(self, server: str) -> None:
-        self.environment.client_faults.pop(self._real_server(server), None)
+        for endpoint in self._real_servers(server):
+            self.environment.client_faults.pop(endpoint, None)
         self.host.clients.changed.set()
         self._note(f"clients of {server} succeed")
 
-    def _real_server(self, name: str) -> Endpoint:
-        services = self.environment.programs.config.virtual_servers
-        servers = {str(rs.endpoint): rs.endpoint for vs in services for rs in vs.real_servers}
-        require_name("real_server", name, servers)
-        return servers[name]
+    def _real_servers(self, name: str) -> set[Endpoint]:
+        services, names = self.environment.programs.config.virtual_servers, self.environment.names
+        servers = [(service_name(vs), rs.endpoint) for vs in services for rs in vs.real_servers]
+        meant = {each for service, each in servers if names.is_server(canonical(name), service, str(each))}
+        if not meant:
+            raise unknown("real_server", name, {str(each) for _, each in servers})
+        return meant
 
     def fail_process(self, name: str) -> None:
         """End the processes of a vrrp_track_process, by the name of the block or of the program."""
@@ -127,6 +129,11 @@ class Faults:
 
     def write_file(self, path: str | os.PathLike[str], text: str) -> None:
         """Write the file that stands for a path of the configuration, such as that of a track_file."""
+        config, root = self.environment.programs.config, str(self.environment.directory / "root")
+        tracked = {config.global_defs.reload_time_file, *(each.path for each in config.track_files.values())}
+        if str(self.path(path)) not in tracked and not self.environment.sandbox.owns_path(path):
+            written = [each.removeprefix(root) for each in tracked if each]
+            warn("write_file has no effect", [str(unknown("track_file has", path, written))])
         self._note(f"{path} has {text.strip()!r}")
         write_atomic(str(self.path(path)), text.encode(), mode=0o644)
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 from aiohttp import web
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option
+from keepalive_py.checkers.called.python import PythonCheck
 from keepalive_py.checkers.operations import ANYWHERE, Call
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -24,6 +26,7 @@ from keepalive_py.python_checks.vetting import CannotRun, read_option
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.testing.application import ApplicationServer
 from keepalive_py.testing.backends import SHUTDOWN_TIMEOUT, BackendChoice
+from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.sandbox import Sandbox, inside
 
 __all__ = ["SimulatedPythonChecks", "run_function"]
@@ -52,19 +55,60 @@ async def run_function(
 
 
 class SimulatedPythonChecks(Component):
-    """Like a script, a function may reach anything. Each reload executes its file again."""
+    """Like a script, a function may reach anything. Each reload executes its file again. Unless
+    functions run, only files of the test's own are judged, and by their syntax alone."""
 
     name = "python checks"
 
-    def __init__(self, engine: Engine, sandbox: Sandbox) -> None:
+    def __init__(self, engine: Engine, sandbox: Sandbox, checkout: Checkout, *, runs: bool) -> None:
         self._engine = engine
         self._sandbox = sandbox
+        self._checkout = checkout
+        self._runs = runs
+        self._mistakes: list[str] = []
+        self._trial: tuple[Config, Importer, list[str]] | None = None
         self._importer = Importer()
         self._tasks: set[asyncio.Task[None]] = set()
         engine.start_call = self._start_call
 
+    async def reload_obstacle(self, config: Config) -> str:
+        """Return why a function cannot be used, unless that is so already."""
+        return next((each for each in self._try_out(config)[1] if each not in self._mistakes), "")
+
     async def prepare(self, config: Config) -> None:
-        self._importer = Importer()
+        self._importer, self._mistakes = self._try_out(config)
+        self._trial = None
+
+    def _try_out(self, config: Config) -> tuple[Importer, list[str]]:
+        if self._trial is None or self._trial[0] is not config:
+            importer = Importer()
+            servers = (rs for vs in config.virtual_servers for rs in vs.real_servers)
+            checks = {
+                (each.function(), each.option_files()): each
+                for rs in servers
+                for each in rs.checks
+                if isinstance(each, CalledCheck)
+            }
+            with inside(None):
+                mistakes = [self._find_mistake(each, importer) for each in checks.values()]
+            self._trial = config, importer, list(filter(None, mistakes))
+        return self._trial[1:]
+
+    def _find_mistake(self, check: CalledCheck, importer: Importer) -> str:
+        file = check.function().file
+        try:
+            for option in check.option_files():
+                self._read(option)
+            if self._runs and isinstance(check, PythonCheck):
+                importer.load(self._function(check))
+            elif file and self._sandbox.owns_path(file):
+                compile(Path(file).read_bytes(), file, "exec", dont_inherit=True)
+        except (Exception, SystemExit) as error:
+            return f"{check.KIND} cannot run: {describe_import_error(error)}"
+        return ""
+
+    def _function(self, check: CalledCheck) -> Function:
+        return replace(check.function(), name=self._checkout.path(check.function().name))
 
     async def close(self, *, keep_table: bool) -> None:
         await cancel_and_wait(list(self._tasks))
@@ -82,11 +126,11 @@ class SimulatedPythonChecks(Component):
 
     async def _evaluate(self, check: CalledCheck) -> Verdict:
         try:
-            function = self._importer.load(check.function())
+            function = self._importer.load(self._function(check))
             from_files = tuple(map(self._read, check.option_files()))
         except CannotRun as error:
             return Unknown(Reason.LOCAL_ERROR, str(error))
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             return Unknown(Reason.LOCAL_ERROR, describe_import_error(error))
         return await call(function, Run.of(replace(check, from_files=from_files)))
 

@@ -23,7 +23,7 @@ from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, selected
+from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
@@ -43,13 +43,16 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import OnMessage
 from keepalive_py.testing.backends import Backends
+from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
 from keepalive_py.testing.clients import SimulatedClients
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.confinement import Confinement, may_reach_url
 from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
+from keepalive_py.testing.names import Names
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.programs import Programs, SimulatedLauncher, SimulatedRun
+from keepalive_py.testing.reading import loaded, vetted
 from keepalive_py.testing.records import Mail, Records
 from keepalive_py.testing.redirection import Redirection
 from keepalive_py.testing.sandbox import Sandbox
@@ -82,6 +85,8 @@ class InProcessEnvironment:
     number: int = 1
     booted_at: float = -math.inf  # on the clock of the loop; long ago, unless the test has cut the power
     client_faults: dict[Endpoint, Reason] = field(default_factory=dict)  # by real server
+    names: Names = field(default_factory=Names)
+    _checkout: Checkout | None = None
 
     def __post_init__(self) -> None:
         self.sandbox.add_path(self.directory)
@@ -91,24 +96,21 @@ class InProcessEnvironment:
         return self.records.scripts
 
     @property
+    def checkout(self) -> Checkout:
+        if self._checkout is None:
+            self._checkout = Checkout(self.directory, reaches=self.sandbox.owns_path(CONFIG_DIRECTORY))
+        return self._checkout
+
+    @property
+    def runs_checks(self) -> bool:
+        """Whether the scripts and functions of checks really run."""
+        return self.backends is not None and self.programs.runs_checks
+
+    @property
     def confinement(self) -> Confinement:
-        return Confinement(self.sandbox, self.directory, shares_loopback=bool(self.records.node))
-
-
-def loaded(
-    options: Options, known: KnownBlocks | None = None, capture: ConfigSnapshot | None = None
-) -> LoadedConfig:
-    """Load the configuration without script security: check scripts run as the user of the test."""
-    config, capture = read_recorded(options, capture, known or KnownBlocks())
-    config = selected(config, options)
-    return LoadedConfig(
-        config.config,
-        config.diagnostics,
-        files=config.files,
-        watched=config.watched,
-        known=config.known,
-        capture=capture,
-    )
+        return Confinement(
+            self.sandbox, self.directory, self.checkout, shares_loopback=bool(self.records.node)
+        )
 
 
 class SimulatedHost(Host):
@@ -142,12 +144,15 @@ class SimulatedHost(Host):
     def load_config(
         self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
     ) -> LoadedConfig:
-        return self.confine(loaded(options, known, capture))
+        return self.confine(loaded(options, known, capture, self.environment.checkout))
 
     def confine(self, ready: LoadedConfig) -> LoadedConfig:
         if ready.config is None:
             return ready
-        return replace(ready, config=self.environment.confinement.apply(ready.config))
+        environment, config = self.environment, ready.config
+        environment.names.learn(config)
+        ready = vetted(ready, environment.checkout, self._owns, runs_checks=environment.runs_checks)
+        return replace(ready, config=environment.confinement.apply(config))
 
     def find_account(self, user: str, group: str | None) -> Account:
         return Account(os.geteuid(), os.getegid())
@@ -176,7 +181,9 @@ class SimulatedHost(Host):
         return Engine(
             registry=REGISTRY
             if backends is None
-            else Redirection(backends, programs, environment.sandbox, is_inline=is_inline).registry(),
+            else Redirection(
+                backends, programs, environment.sandbox, environment.checkout, is_inline=is_inline
+            ).registry(),
             on_error=log.checker_error,
             clock=asyncio.get_running_loop().time,
             share=environment.verdicts is None,
@@ -191,7 +198,10 @@ class SimulatedHost(Host):
         return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)
 
     def create_python_checks(self, engine: Engine) -> SimulatedPythonChecks:
-        return SimulatedPythonChecks(engine, self.environment.sandbox)
+        environment = self.environment
+        return SimulatedPythonChecks(
+            engine, environment.sandbox, environment.checkout, runs=environment.runs_checks
+        )
 
     def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
         return self._record_script

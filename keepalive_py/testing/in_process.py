@@ -7,7 +7,6 @@ from pathlib import Path
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.control_backend import ControlBackend
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
@@ -15,25 +14,16 @@ from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataclasses import replace
-from keepalive_py.errors import ConfigError
 from keepalive_py.health.events import Event
-from keepalive_py.sources.files import FileSystem
 from keepalive_py.system.keeper import Keeper
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
+from keepalive_py.testing.checkout import ConfigSource, Values
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost, loaded
+from keepalive_py.testing.reading import load_runnable
+from keepalive_py.testing.records import RecordingEventLog
 
 __all__ = ["InProcessDaemon", "InProcessEnvironment", "load_runnable", "loaded"]
-
-
-def load_runnable(options: Options, *, strict: bool) -> LoadedConfig:
-    """Raises ConfigError with all errors; without `strict` only if nothing can run."""
-    ready = loaded(options)
-    if ready.config is None or (strict and ready.errors):
-        lines = SourceLines(FileSystem())
-        text = "\n".join(render_text(error, lines) for error in ready.errors)
-        raise ConfigError(text or f"there is no configuration in {options.config_file}")
-    return ready
 
 
 class InProcessDaemon(DaemonRuntime):
@@ -55,6 +45,7 @@ class InProcessDaemon(DaemonRuntime):
         with self.conditions.use():
             super().__init__(options, ready, files, ServiceNotifier({}), host)
             self.state = state_directory(options, {})  # not the one that systemd has given to the test
+            self.event_log = RecordingEventLog(lambda: environment.records)
             self.history = ConfigHistory(self.state, options.config_history)
         environment.programs.config = self.running.config
 
@@ -62,12 +53,18 @@ class InProcessDaemon(DaemonRuntime):
         """Use another file from the next reload on, after writing `text` to it."""
         if text is not None:
             path.write_text(text)
-        self.options = replace(self.options, config_file=str(path))
-        self.reloader.options = replace(self.reloader.options, config_file=str(path))
+        self.set_source(path, None)
+
+    def set_source(self, config: ConfigSource | None, values: Values | None) -> None:
+        """Use another file, text or values from the next reload on."""
+        options = self.environment.checkout.next_options(self.reloader.options, config, values)
+        self.options = self.reloader.options = options
 
     def successor(self, environment: InProcessEnvironment) -> InProcessDaemon:
         """Return the daemon for the next start, which reads the file again. Raises ConfigError."""
-        return InProcessDaemon(self.options, environment, load_runnable(self.options, strict=False))
+        return InProcessDaemon(
+            self.options, environment, load_runnable(self.options, environment.checkout, strict=False)
+        )
 
     async def begin(self) -> None:
         self.environment.network.machine.observers.append(self.simulated_host.on_machine_change)

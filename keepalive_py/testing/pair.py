@@ -12,21 +12,23 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import parse_address
-from keepalive_py.testing.backends import BackendChoice, Backends
+from keepalive_py.testing.backends import BackendChoice
+from keepalive_py.testing.checkout import ConfigSource, Values
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.daemon import Daemon, create_daemon
-from keepalive_py.testing.events import RecordedEvent, format_events
+from keepalive_py.testing.described import DescribedServer, create_backends
+from keepalive_py.testing.events import Mark, RecordedEvent, format_events
 from keepalive_py.testing.host import InProcessEnvironment
 from keepalive_py.testing.interfaces import find_segments, provide_interfaces, provide_unicast_addresses
+from keepalive_py.testing.loops import require_loop
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.records import History, Records
 from keepalive_py.testing.sandbox import Sandbox
+from keepalive_py.testing.spellings import address_name, advice, unknown
 from keepalive_py.testing.switch import Switch
 from keepalive_py.testing.verdicts import Verdicts
 
 __all__ = ["Pair", "run_pair"]
-
-ConfigSource = str | os.PathLike[str]
 
 
 class Pair:
@@ -44,7 +46,7 @@ class Pair:
     def __getitem__(self, name: str) -> Daemon:
         """Raises LookupError."""
         if name not in self.nodes:
-            raise LookupError(f"no node {name}; nodes: {', '.join(self.nodes)}")
+            raise unknown("node", name, self.nodes, "nodes")
         return self.nodes[name]
 
     def __iter__(self) -> Iterator[Daemon]:
@@ -54,6 +56,10 @@ class Pair:
     def history(self) -> list[RecordedEvent]:
         """The events of all nodes, and the actions of the test, in their order."""
         return self._history.events
+
+    def mark(self) -> Mark:
+        """Return this moment, for `since` on any node."""
+        return Mark()
 
     async def advance(self, seconds: float) -> None:
         await self.clock.advance(seconds)
@@ -113,11 +119,12 @@ class Pair:
         return seconds
 
     def _holders(self, text: str) -> list[str]:
-        address = parse_address(text)
+        address = parse_address(address_name(text))
         if not any(node.has_virtual_address(address) for node in self) and not any(
             event.address == str(address) for event in self.history
         ):
-            raise LookupError(f"{text} is no virtual address of VRRP or BGP on any node")
+            known = {each for node in self for each in node.environment.names.addresses}
+            raise LookupError(f"{text} is no virtual address of VRRP or BGP on any node{advice(text, known)}")
         return [name for name, node in self.nodes.items() if node.holds(address)]
 
     def _require_nodes(self, names: Iterable[str]) -> None:
@@ -145,6 +152,8 @@ async def run_pair(
     backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
     run_scripts: bool = False,
     reach: Iterable[str | os.PathLike[str]] = (),
+    servers: Iterable[DescribedServer] | None = None,
+    values: Values | None = None,
 ) -> AsyncIterator[Pair]:
     """Run nodes until the end of the block: one for each name with the same `config`, or one for each entry
     of a mapping. The name of a node is what its `@id` lines are compared with.
@@ -157,7 +166,8 @@ async def run_pair(
     async with contextlib.AsyncExitStack() as stack:
         directory = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-")))
         clock = clock or stack.enter_context(contextlib.closing(VirtualClock()))
-        played = None if backends is None else Backends(backends)
+        require_loop(clock.loop)
+        played = create_backends(backends, servers)
         if played is not None:
             stack.push_async_callback(lambda: clock.run(played.aclose()))
         history, switch, sandbox, nodes = History(), Switch(), Sandbox(reach), dict[str, Daemon]()
@@ -168,7 +178,9 @@ async def run_pair(
                 backends=played, programs=Programs(runs_checks=run_scripts), sandbox=sandbox.renewed(),
                 records=Records(history, name), switch=switch, number=number,
             )  # fmt: skip
-            nodes[name] = create_daemon(source, environment, _options_of(name, options), strict=strict)
+            nodes[name] = create_daemon(
+                source, environment, _options_of(name, options), None, values, strict=strict
+            )
             stack.push_async_callback(nodes[name].close)
         _connect(nodes, switch)
         if played is not None:

@@ -17,6 +17,7 @@ from keepalive_py.probing.children import Launcher, OnExit, Started
 from keepalive_py.probing.reactor import Reactor
 from keepalive_py.system.subprocesses import Process
 from keepalive_py.testing.sandbox import inside
+from keepalive_py.testing.spellings import unknown
 from keepalive_py.vrrp.trackers.processes import NAME_LENGTH
 
 __all__ = ["Programs", "SimulatedLauncher", "SimulatedRun", "require_name"]
@@ -91,7 +92,7 @@ class Programs:
 def require_name(kind: str, name: str, known: Collection[str]) -> None:
     """Raises LookupError."""
     if name not in known:
-        raise LookupError(f"no {kind} {name}; the configuration has: {', '.join(known) or 'none'}")
+        raise unknown(kind, name, known)
 
 
 class SimulatedRun:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from keepalive_py.aliases.names import EVENT_KINDS
+from keepalive_py.aliases.python import word
+from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.events import Event
 from keepalive_py.testing.events import RecordedEvent, recorded_event
+from keepalive_py.testing.spellings import canonical
 
-__all__ = ["History", "Mail", "Records", "WebhookCall"]
+__all__ = ["History", "Mail", "RecordingEventLog", "Records", "WebhookCall"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,18 +41,25 @@ class History:
         self._clock = asyncio.get_running_loop().time
         self.start_time = self._clock()
 
-    def add(self, kind: str, text: str, *, reason: str = "", **fields: str) -> None:
+    def add(self, kind: str, text: str, **fields: str) -> None:
+        self.events.append(self.create(kind, text, **fields))
+
+    def create(
+        self, kind: str, text: str, *, reason: str = "", service: str = "", **fields: Any
+    ) -> RecordedEvent:
         at = round(self._clock() - self.start_time, 6)
-        self.events.append(RecordedEvent(at, kind, reason, "", text=text, **fields))
+        return RecordedEvent(at, kind, reason, service, text=text, **fields)
 
 
 class Records:
-    """See `Daemon` for the lists. `node` is the name of the node in a pair."""
+    """See `Daemon` for the lists. `node` is the name of the node in a pair. `logged` are the events of
+    the API that are not in the history."""
 
     def __init__(self, history: History | None = None, node: str = "") -> None:
         self.history = history or History()
         self.node = node
         self.events: list[RecordedEvent] = []
+        self.logged: list[RecordedEvent] = []
         self.scripts: list[str] = []
         self.commands: list[str] = []
         self.mails: list[Mail] = []
@@ -73,3 +84,22 @@ class Records:
     def add_mail(self, mail: Mail) -> None:
         self.mails.append(mail)
         self.add("mail", mail.subject)
+
+
+class RecordingEventLog(EventLog):
+    def __init__(self, records: Callable[[], Records]) -> None:
+        super().__init__()
+        self._records = records
+
+    def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
+        super().record(kind, text, reason=reason, **details)
+        if "instance" not in details:  # the simulated host records VRRP
+            records = self._records()
+            service, server, address = (
+                canonical(details.get(name, "")) for name in ("service", "server", "vip")
+            )
+            event = records.history.create(
+                word(kind, EVENT_KINDS), text, reason=reason, node=records.node,
+                service=service, server=server.rpartition(" ")[2], address=address,
+            )  # fmt: skip
+            records.logged.append(event)

@@ -24,6 +24,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.testing.backends import Backend, Backends
+from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.sandbox import Sandbox
 from keepalive_py.testing.servers import Server
@@ -40,10 +41,13 @@ TOA_CLIENTS: Final = {4: parse_address("198.18.0.1"), 6: parse_address("2001:db8
 class Redirection:
     """With `is_inline`, long searches run without a thread."""
 
-    def __init__(self, backends: Backends, programs: Programs, sandbox: Sandbox, *, is_inline: bool) -> None:
+    def __init__(
+        self, backends: Backends, programs: Programs, sandbox: Sandbox, checkout: Checkout, *, is_inline: bool
+    ) -> None:
         self._backends = backends
         self._programs = programs
         self._sandbox = sandbox
+        self._checkout = checkout
         self._is_inline = is_inline
 
     def registry(self) -> dict[str, Checker]:
@@ -83,6 +87,10 @@ class Redirection:
     def _perform(self, operation: Operation, check: CheckConfig, backend: Backend | None) -> Steps:
         if isinstance(operation, op.Calculate) and self._is_inline:
             return operation.function()
+        if isinstance(operation, op.StartTls):
+            operation = self._handshake(operation, backend)
+        if isinstance(operation, op.Run):
+            operation = replace(operation, script=self._checkout.script(operation.script))
         if isinstance(operation, op.Run) and (
             self._sandbox.is_dead or not self._programs.allow(operation.script)
         ):
@@ -90,6 +98,7 @@ class Redirection:
         if isinstance(operation, op.Call):
             return (yield from self._call(operation.check, backend))
         if backend is not None:
+            self._sandbox.allow_check(backend.server.address, backend.server.port)  # also while it refuses
             return (yield from _perform_at(backend, self._backends.blackhole, operation, check))
         if isinstance(check, NetworkCheckConfig):
             self._allow(operation, check)
@@ -104,7 +113,29 @@ class Redirection:
         target = _target_of(backend, self._backends.blackhole)
         if is_real:
             return (yield op.Call(replace(check, target=target)))
-        return (yield from _ask(backend, target, check.connect_timeout))
+        yield op.Connect(target, check.connect_timeout)
+        if backend.protocol and isinstance(check, PythonCheck):  # whose protocol is unknown
+            return (
+                PASSED
+                if backend.server.behaviour == "serve"
+                else (yield from _ask(backend, check.connect_timeout))
+            )
+        if backend.protocol and check.requires_tls:
+            yield self._handshake(replace(check.handshake(), clean_close=False), backend)
+        if backend.protocol not in ("", check.EXTRA):
+            return Failed(Reason.BAD_ANSWER, f"the server speaks {backend.protocol}")
+        if backend.protocol and backend.server.tls and not check.requires_tls:
+            return Failed(Reason.TLS, "the server needs TLS")
+        return (yield from _ask(backend, check.connect_timeout))
+
+    def _handshake(self, request: op.StartTls, backend: Backend | None) -> op.StartTls:
+        """A certificate of the kit counts as one of the authority that the check names."""
+        if backend is not None and backend.server.tls is None:
+            return replace(request, verify=False)  # it fails anyway, and needs no file for that
+        authority = backend.authority if backend else None
+        return replace(
+            request, ca_file=authority or (request.ca_file and self._checkout.path(request.ca_file))
+        )
 
     def _allow(self, operation: Operation, check: NetworkCheckConfig) -> None:
         """Open the sandbox for a check of loopback, or of an address that the test has named."""
@@ -136,9 +167,9 @@ def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
     return Endpoint(parse_address(server.address), server.port)
 
 
-def _ask(backend: Backend, target: Endpoint, timeout: float) -> Steps:
+def _ask(backend: Backend, timeout: float) -> Steps:
     """Take the behaviour of a backend for that of a server whose protocol the kit does not speak."""
-    yield op.Connect(target, timeout, data=b"GET / HTTP/1.0\r\n\r\n")
+    yield op.Send(b"GET / HTTP/1.0\r\n\r\n", timeout)
     if not (yield op.Receive(MAX_REPLY_BYTES, timeout)):
         return Failed(Reason.CLOSED, "the backend closed the connection")
     return Failed(Reason.BAD_ANSWER, "set to fail") if backend.server.behaviour == "fail" else PASSED

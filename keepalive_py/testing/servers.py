@@ -28,11 +28,14 @@ from typing import Any, Final
 
 from keepalive_py.aliases.names import BEHAVIOURS
 from keepalive_py.aliases.python import word
+from keepalive_py.net import parse_address
 from keepalive_py.testing.dialogues import DIALOGUES, Answer
+from keepalive_py.testing.proxy_header import read_header
 
 __all__ = ["RUNNING_SERVERS", "Answer", "DatagramServer", "Server", "self_signed"]
 
 NO_LINGER: Final = struct.pack("ii", 1, 0)  # close(2) then sends a reset
+CERTIFICATE: Final = "certificate.pem"
 SERVFAIL: Final = 2
 NOT_LISTENING: Final = ("refuse", "blackhole")
 
@@ -43,7 +46,8 @@ class Server:
     """A scripted server over TCP. It refuses connections until its behaviour is changed.
 
     `answers`: the Answer by path, "" for every other; `hits`: the number of connections; `requests`: the
-    received requests. Port 0: a free one.
+    received requests. Port 0: a free one. `is_strict`: it reads the line of an HTTP request as a web server
+    does.
     """
 
     BEHAVIOURS: tuple[str, ...] = ("serve", "fail", "refuse", "blackhole", "hang", "reset", "slow", "flap")
@@ -64,6 +68,7 @@ class Server:
         self.behaviour = "refuse"
         self.delay = 0.0
         self.tls = tls
+        self.proxy_protocol = self.is_strict = False
         self._listener: asyncio.Server | None = None
         self._sockets: list[socket.socket] = []
         self._connections: set[asyncio.StreamWriter] = set()
@@ -125,7 +130,7 @@ class Server:
             listener = self._bind()
             self._sockets = [listener]
             self._listener = await asyncio.start_server(
-                self._serve, sock=listener, backlog=1024, ssl=self.tls
+                self._serve, sock=listener, backlog=1024, ssl=None if self.proxy_protocol else self.tls
             )
 
     def _check_behaviour(self, behaviour: str) -> None:
@@ -193,15 +198,27 @@ class Server:
         self._dropped_clients.discard(tuple((writer.get_extra_info("peername") or ())[:2]))
         self._connections.add(writer)
         try:
-            with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+            with contextlib.suppress(ConnectionError, ssl.SSLError, asyncio.IncompleteReadError):
+                if self.proxy_protocol:
+                    await self._take_proxy_header(writer)
                 await self._handle(reader, writer)
         finally:
             self._connections.discard(writer)
             writer.close()
 
+    async def _take_proxy_header(self, writer: asyncio.StreamWriter) -> None:
+        transport: Any = writer.transport
+        transport.pause_reading()
+        with transport.get_extra_info("socket").dup() as connection:
+            await read_header(connection)
+        if self.tls is None:
+            transport.resume_reading()
+        else:
+            await writer.start_tls(self.tls)
+
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         is_reset = self.behaviour == "reset" or (self.behaviour == "flap" and self.hits % 2 == 0)
-        if is_reset or (self.behaviour == "fail" and self.kind == "tcp"):
+        if is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
             sock = writer.get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             writer.transport.abort()
@@ -286,11 +303,15 @@ class DatagramHandler(asyncio.DatagramProtocol):
         self.server.on_datagram(data, addr)
 
 
-def self_signed(directory: Path) -> ssl.SSLContext:
-    """Return a server context with a new certificate for `localhost`. Needs openssl(1)."""
-    key, certificate = directory / "key.pem", directory / "certificate.pem"
+def self_signed(directory: Path, name: str = "localhost") -> ssl.SSLContext:
+    """Return a server context with a new certificate for a name or an address. Needs openssl(1)."""
+    key, certificate = directory / "key.pem", directory / CERTIFICATE
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     argv = [*command.split(), "-subj", "/CN=localhost", "-keyout", str(key), "-out", str(certificate)]
+    try:
+        argv += ["-addext", f"subjectAltName=IP:{parse_address(name)}"]
+    except ValueError:
+        argv += ["-addext", f"subjectAltName=DNS:{name}"]
     subprocess.run(argv, check=True, capture_output=True, timeout=30)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)

@@ -14,6 +14,7 @@ from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.probing import Engine, Subscription
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.testing.spellings import choose
 
 __all__ = ["ScriptedProbes", "Verdicts", "as_verdict"]
 
@@ -30,9 +31,10 @@ def as_verdict(result: Verdict | Reason | str) -> Verdict:
     """
     if isinstance(result, (Passed, Failed, Unknown)):
         return result
-    if result == "passed":
+    name = choose("result", result, ("passed", *(each.value for each in Reason)))
+    if name == "passed":
         return PASSED
-    reason = Reason(result)
+    reason = Reason(name)
     return Unknown(reason) if reason in LOCAL_REASONS else Failed(reason)
 
 

@@ -94,7 +94,7 @@ def test_each_kind_of_check_and_each_operation_is_known_to_the_backends():
     kinds = {kind for kind, checker in REGISTRY.items() if issubclass(checker.config, NetworkCheckConfig)}
     assert kinds == SERVER_KINDS.keys()
     named = set(re.findall(r"\bop\.(\w+)", (PACKAGE / "testing/redirection.py").read_text()))
-    passed_on = {"Send", "GetSource", "Warn"}  # they use the open connection, or only the log
+    passed_on = {"GetSource", "Warn"}  # they use the open connection, or only the log
     assert {each.__name__ for each in Operation.__args__} - named == passed_on
 
 

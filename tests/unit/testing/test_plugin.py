@@ -73,3 +73,25 @@ def test_pytest_does_not_compile_the_package_again(tmp_path):
     )
     done = run(tmp_path)
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.parametrize("fixture_scope", ["function", "session"])
+def test_each_loop_scope_works_or_names_the_remedy(tmp_path, fixture_scope):
+    bodies = {
+        "mock_daemon": "await (await mock_daemon('#')).advance(60)",
+        "live_daemon": "await live_daemon('#')",
+        "mock_pair": "await mock_pair('#', 'a', 'b')",
+        "virtual_clock": "await virtual_clock.advance(60)",
+    }
+    tests = (
+        f"@pytest.mark.asyncio(loop_scope='{scope}')\nasync def test_{scope}_{name}({name}):\n    {body}\n"
+        for scope in ("function", "module", "session")
+        for name, body in bodies.items()
+    )
+    (tmp_path / "test_it.py").write_text("import pytest\n" + "".join(tests))
+    output = run(
+        tmp_path, "-rp", "--tb=short", "-o", f"asyncio_default_fixture_loop_scope={fixture_scope}"
+    ).stdout
+    assert "8 failed, 4 passed in" in output, output
+    assert output.count(f"PASSED test_it.py::test_{fixture_scope}_") == 4
+    assert output.count("RuntimeError: the test runs on another event loop") == 8

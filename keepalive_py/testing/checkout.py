@@ -1,0 +1,106 @@
+"""The files of the test in the place of those in /etc/keepalived."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from keepalive_py.config.language.source import Source, SourceProblem
+from keepalive_py.config.preprocess.includes import escaped
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import node_of
+from keepalive_py.daemon.reload.rendering import render_limited
+from keepalive_py.dataclasses import replace
+from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.registered import TemplateInputs
+from keepalive_py.sources.rendered import SUFFIXES
+from keepalive_py.system.options import DEFAULT_CONFIG
+from keepalive_py.system.state_directory import state_directory
+
+__all__ = ["CONFIG_DIRECTORY", "Checkout", "ConfigSource", "Values"]
+
+CONFIG_DIRECTORY: Final = os.path.dirname(DEFAULT_CONFIG)
+INSTALLED: Final = re.compile(rf"(?:/usr/local)?{CONFIG_DIRECTORY}(/.*|)", re.DOTALL)
+CONFIG_FILE, VALUES_FILE = "given.conf", "given.json"  # for what the test gives without a file
+
+ConfigSource = str | os.PathLike[str]  # a text, or the path of a file
+Values = str | os.PathLike[str] | Mapping[str, Any]  # the path of a file, or its content
+
+
+class Checkout:
+    """A `Source` in which the directory of the main file stands for /etc/keepalived, unless the test
+    `reaches` the real one. It writes only to `home`, the daemon's own directory."""
+
+    def __init__(self, home: Path, *, reaches: bool = False) -> None:
+        self.directory = os.path.abspath(home)
+        self._home = home
+        self._reaches = reaches
+        self._texts: dict[str, str] = {}  # in the place of the main file
+
+    def first_options(
+        self, options: Options, config: ConfigSource, template: ConfigSource | None, values: Values | None
+    ) -> Options:
+        """Return the command line of the start. Raises TypeError."""
+        if template is not None and config:
+            raise TypeError("give either a configuration or a template")
+        template = template or options.template
+        options = replace(options, config_file=str(self._home / CONFIG_FILE))
+        if template is not None:
+            return self.next_options(replace(options, template=os.fspath(template)), None, values)
+        return self.next_options(options, config, values)
+
+    def next_options(self, options: Options, config: ConfigSource | None, values: Values | None) -> Options:
+        """Return the command line for another main file, another text in its place, or other values."""
+        main, is_template = options.template or options.config_file, options.template is not None
+        if isinstance(config, os.PathLike):
+            is_template &= os.path.abspath(config) == os.path.abspath(main)
+            main, self._texts = os.fspath(config), {}
+        elif config is not None and Path(main) == self._home / CONFIG_FILE:
+            Path(main).write_text(config)
+        elif config is not None:
+            self._texts = {main: config}
+        if isinstance(values, Mapping):
+            (self._home / VALUES_FILE).write_text(json.dumps(dict(values), indent=1, default=str))
+            values = self._home / VALUES_FILE
+        self.directory = os.path.dirname(os.path.abspath(main))
+        if is_template or values is not None or main.endswith(SUFFIXES):
+            return replace(options, template=main, values=os.fspath(values) if values else options.values)
+        return replace(options, config_file=main, template=None)
+
+    def source(self, options: Options) -> Source:
+        """Return the files, or the rendered template with them."""
+        if options.template is None:
+            return self
+        inputs = TemplateInputs(self._texts, {}) if self._texts else None
+        state = state_directory(options, {}).path
+        return render_limited(options.template, options.values, node_of(options), state, inputs).among(self)
+
+    def path(self, path: str) -> str:
+        """Return the file that stands for one of the configuration."""
+        return self._below(self.directory, path)
+
+    def script(self, script: Script) -> Script:
+        argv = tuple(map(self.path, script.argv))
+        return script if argv == script.argv else replace(script, argv=argv)
+
+    def pattern(self, pattern: str) -> str:
+        return self._below(escaped(self.directory), pattern)
+
+    def _below(self, directory: str, path: str) -> str:
+        if self._reaches or INSTALLED.fullmatch(self.directory):
+            return path
+        match = INSTALLED.fullmatch(os.path.normpath(re.sub("/+", "/", path)))
+        return directory + match[1] if match else path
+
+    def read(self, path: str) -> bytes | SourceProblem:
+        if path in self._texts:
+            return self._texts[path].encode("utf-8", "surrogateescape")
+        return FileSystem().read(self.path(path))
+
+    def glob(self, pattern: str) -> list[str]:
+        return FileSystem().glob(self.pattern(pattern))

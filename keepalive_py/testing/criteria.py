@@ -1,0 +1,130 @@
+"""Which events a test asks for, and the refusal of a question that no event can meet."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Collection
+from typing import Any, Final
+
+from keepalive_py.aliases.names import EVENT_KINDS as FORMER_KINDS
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.event_kinds import EVENT_KINDS
+from keepalive_py.dataclasses import dataclass, fields
+from keepalive_py.dataplane import drift
+from keepalive_py.health import events
+from keepalive_py.health.eligibility import EligibilityReason
+from keepalive_py.health.messages.event_fields import kind as kind_of
+from keepalive_py.health.verdict import Reason
+from keepalive_py.testing.events import RecordedEvent, format_criteria
+from keepalive_py.testing.names import Names
+from keepalive_py.testing.spellings import UnknownName, address_name, canonical, choose, unknown
+from keepalive_py.testing.verdicts import LOCAL_REASONS
+from keepalive_py.vrrp.protocol import states
+
+__all__ = ["FIELDS", "HEALTH_FIELDS", "Criteria", "instance_name"]
+
+BASE_FIELDS: Final[dict[type, tuple[str, ...]]] = {
+    events.CheckEvent: ("service", "server", "check", "reason"),
+    events.ServerEvent: ("service", "server", "reason"),
+    events.Event: ("service", "reason"),
+}
+HEALTH_FIELDS: Final = {
+    kind_of(name): next(names for base, names in BASE_FIELDS.items() if issubclass(each, base))
+    for name, each in vars(events).items()
+    if isinstance(each, type) and issubclass(each, events.Event) and each not in BASE_FIELDS
+}
+VIP_STATE_KINDS: Final = ("vip_announced", "vip_draining", "vip_withdrawn", "vip_not_announced")
+OPERATOR_FIELDS: Final = {
+    "override_set": ("service", "server", "reason"),
+    **dict.fromkeys(("override_deleted", "override_expired"), ("server", "reason")),
+    **dict.fromkeys(("pool_emptied_by_override", "pool_refilled"), ("service", "reason")),
+    **dict.fromkeys(("address_drained", "address_undrained"), ("reason",)),
+}
+REFUSAL_KINDS: Final = ("reload_refused", "reload_pending_confirmation")
+# By what an event of each kind can be selected.
+FIELDS: Final[dict[str, tuple[str, ...]]] = {
+    **dict.fromkeys((*EVENT_KINDS, "command", "mail", "test"), ()),
+    **HEALTH_FIELDS,
+    **OPERATOR_FIELDS,
+    **dict.fromkeys((*REFUSAL_KINDS, "step_refused"), ("reason",)),
+    **dict.fromkeys(VIP_STATE_KINDS, ("address", "reason")),
+    **dict.fromkeys(("vip_adopted", "vip_drifted", "vip_repaired"), ("address",)),
+    **dict.fromkeys(("not_exported", "still_exported", "export_restored"), ("address",)),
+    **dict.fromkeys(("address_added", "address_removed"), ("address",)),
+    **dict.fromkeys(("vrrp_priority", "vrrp_advert_refused"), ("instance",)),
+    "vrrp_state": ("instance", "state", "reason"),
+    "drift": ("service", "reason"),
+}
+HEALTH_REASONS: Final = frozenset(each.value for each in Reason if each not in LOCAL_REASONS)
+REASONS: Final[dict[str, Collection[str]]] = {
+    **dict.fromkeys(HEALTH_FIELDS, HEALTH_REASONS),
+    **dict.fromkeys(("check_passed", "part_passed"), ("recovered",)),
+    **dict.fromkeys(("check_failed", "attempt_failed", "server_down"), HEALTH_REASONS - {"recovered"}),
+    **dict.fromkeys(OPERATOR_FIELDS, ("operator",)),
+    **dict.fromkeys(REFUSAL_KINDS, ("configuration",)),
+    **dict.fromkeys(VIP_STATE_KINDS, tuple(each.value for each in EligibilityReason)),
+    "vrrp_state": (*(each.value for each in states.Reason), "removed by a reload", "replaced by a reload"),
+    "drift": (*drift.REASONS.values(), drift.VIP_MOVED, drift.FOREIGN),
+    "step_refused": tuple(errno.errorcode.values()),
+}
+STATES: Final = ("MASTER", "BACKUP", "FAULT", "STOP", "DELETED")
+
+
+def instance_name(name: str, known: Collection[str]) -> str:
+    """Return the name in `vrrp_instance NAME`, or in the log's `(NAME)`."""
+    return name if name in known else str(name).removeprefix("vrrp_instance ").strip("()")
+
+
+@dataclass(frozen=True, slots=True)
+class Criteria:
+    """None: any."""
+
+    kind: str
+    server: str | None = None
+    service: str | None = None
+    reason: str | None = None
+    check: str | None = None
+    instance: str | None = None
+    state: str | None = None
+    address: str | None = None
+
+    @classmethod
+    def read(cls, kind: str, names: Names, seen: Collection[RecordedEvent], **written: object) -> Criteria:
+        """Raises UnknownName for what no configuration can cause."""
+        kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
+        given = {name: value for name, value in written.items() if value is not None}
+        for name in given.keys() - FIELDS[kind]:
+            others = ", ".join(sorted(each for each, has in FIELDS.items() if name in has))
+            own = ", ".join(FIELDS[kind]) or "its kind"
+            raise UnknownName(f"{kind} has no {name}, only {own}; these kinds have one: {others}")
+        reasons = {*REASONS.get(kind, ()), *(each.reason for each in seen if each.kind == kind)}
+        readers: dict[str, Callable[[Any], str]] = {
+            "server": canonical,
+            "service": canonical,
+            "reason": lambda name: choose(f"reason of {kind} is", name, reasons),
+            "check": lambda name: choose("kind of check", name, REGISTRY),
+            "instance": lambda name: instance_name(name, names.instances),
+            "state": lambda name: choose("state", name, STATES),
+            "address": address_name,
+        }
+        return cls(kind, **{name: readers[name](value) for name, value in given.items()})
+
+    def __str__(self) -> str:
+        return format_criteria({each.name: getattr(self, each.name) for each in fields(self)})
+
+    def matches(self, event: RecordedEvent, names: Names) -> bool:
+        plain = ("kind", "reason", "check", "instance", "state", "address")
+        service = event.full_service or event.service
+        return (
+            all(getattr(self, name) in (None, getattr(event, name)) for name in plain)
+            and names.is_service(self.service, service)
+            and names.is_server(self.server, service, event.server)
+        )
+
+    def require_known(self, names: Names) -> None:
+        """Raises UnknownName for what this daemon's configurations cannot cause."""
+        names.require(self.service, self.server, self.check)
+        if self.instance is not None and self.instance not in names.instances:
+            raise unknown("vrrp_instance", self.instance, names.instances)
+        if self.address is not None:
+            names.require_address(self.address)

@@ -1,0 +1,184 @@
+"""Real servers as the test describes them, apart from the configuration. Nothing else exists."""
+
+from __future__ import annotations
+
+import ssl
+import tempfile
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.testing.application import ApplicationServer
+from keepalive_py.testing.backends import (
+    DATAGRAM_KINDS,
+    Backend,
+    BackendChoice,
+    Backends,
+    Target,
+    raise_descriptor_limit,
+    target_of,
+)
+from keepalive_py.testing.dialogues import Answer
+from keepalive_py.testing.sandbox import Sandbox, inside
+from keepalive_py.testing.servers import CERTIFICATE, DatagramServer, Server, self_signed
+from keepalive_py.testing.spellings import canonical, choose
+
+__all__ = ["DescribedBackends", "DescribedServer", "create_backends"]
+
+# The kind of scripted server for each protocol. Those of the last line are compared, and not spoken.
+KINDS: Final = {
+    "http": "http", "tcp": "lines", "smtp": "smtp", "redis": "redis", "agent": "agent",
+    "dns": "dns", "udp": "udp",
+    "mysql": "opaque", "pgsql": "opaque", "ldap": "opaque", "grpc": "opaque",
+}  # fmt: skip
+NO_NAME: Final = "unnamed.invalid"
+
+Page = str | bytes | int | Answer
+
+
+@dataclass(frozen=True, slots=True)
+class DescribedServer:
+    """What listens at ADDRESS:PORT. Raises ValueError for a description that no server can have.
+
+    `pages` has a body, a status or an Answer by path; any other path is 404. `tls` is True, the name in a
+    certificate that the checks trust, or a context. With `proxy_protocol` it needs the header of v1 or v2."""
+
+    endpoint: str
+    protocol: str = "http"
+    pages: Mapping[str, Page] = field(default_factory=dict)
+    app: web.Application | None = None
+    tls: bool | str | ssl.SSLContext = False
+    proxy_protocol: bool = False
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "protocol", choose("protocol", self.protocol, KINDS))
+        if self.target.is_datagram and (self.tls or self.proxy_protocol):
+            raise ValueError(f"{self.endpoint}: a server over UDP has neither TLS nor a PROXY header")
+        if self.app is not None and not isinstance(self.app, web.Application):
+            raise ValueError(f"{self.endpoint}: `app` is no aiohttp application")
+        if self.app is not None and (self.pages or self.protocol != "http"):
+            raise ValueError(f"{self.endpoint}: `app` is for the protocol http, in place of `pages`")
+
+    @property
+    def target(self) -> Target:
+        address, _, port = canonical(self.endpoint).rpartition(" ")[2].rpartition(":")
+        try:
+            if ":" in address and not address.startswith("["):
+                raise ValueError
+            endpoint = Endpoint(parse_address(address.strip("[]")), int(port))
+        except ValueError:
+            raise ValueError(f"{self.endpoint} is not as 10.0.0.1:80 or [2001:db8::1]:80") from None
+        return Target(endpoint, self.protocol in DATAGRAM_KINDS)
+
+
+class DescribedBackends(Backends):
+    """Another port of a described address refuses, and another address is silent."""
+
+    def __init__(self, servers: Iterable[DescribedServer]) -> None:
+        super().__init__({})
+        self._described: dict[Target, DescribedServer] = {}
+        for server in servers:
+            if not isinstance(server, DescribedServer):
+                raise TypeError(f"`servers` is a list of DescribedServer, and has {server!r}")
+            if self._described.setdefault(server.target, server) is not server:
+                raise ValueError(f"{server.endpoint} is described twice")
+        self._addresses = {target.endpoint.address for target in self._described}
+        self._absent: dict[tuple[bool, bool], Backend] = {}  # by: over UDP, the host exists
+        self._contexts: dict[str, ssl.SSLContext] = {}  # by the name in the certificate
+        self._certificates: tempfile.TemporaryDirectory[str] | None = None
+        self._sandbox = Sandbox()
+
+    async def configure(self, config: Config, sandbox: Sandbox) -> None:
+        if self.blackhole is not None:
+            return
+        self._sandbox = sandbox
+        with inside(None):
+            raise_descriptor_limit()
+            await self._open_blackhole()
+            assert self.blackhole is not None
+            silent = DatagramServer(kind="udp")
+            await silent.hang()
+            for target, description in self._described.items():
+                self._backends[target] = await self._start(description)
+            absent = {
+                (False, False): self.blackhole, (False, True): Server(),
+                (True, False): silent, (True, True): DatagramServer(kind="udp"),
+            }  # fmt: skip
+            self._absent = {key: Backend(each, is_ours=False) for key, each in absent.items()}
+
+    async def _start(self, description: DescribedServer) -> Backend:
+        name, kind, tls = str(description.target.endpoint), KINDS[description.protocol], description.tls
+        server: Server
+        if description.app is not None:
+            server = ApplicationServer(await self._handlers_of(description.app), name)
+        else:
+            server = (DatagramServer if kind in DATAGRAM_KINDS else Server)(kind=kind, name=name)
+        if kind in ("http", "lines"):
+            server.answers[""] = Answer(404, b"")
+        server.answers.update({path: _answer(page) for path, page in description.pages.items()})
+        server.proxy_protocol, server.is_strict = bool(description.proxy_protocol), True
+        backend = Backend(server, is_ours=False)
+        backend.protocol = description.protocol
+        if isinstance(tls, ssl.SSLContext):
+            server.tls = tls
+        elif tls:
+            server.tls, backend.authority = self._certify(tls if isinstance(tls, str) else NO_NAME)
+        await server.serve()
+        return backend
+
+    def _certify(self, name: str) -> tuple[ssl.SSLContext, str]:
+        """Return the context of a server, and the file that verifies its certificate."""
+        self._certificates = self._certificates or tempfile.TemporaryDirectory(prefix="keepalive-")
+        directory = Path(self._certificates.name, name)
+        if name not in self._contexts:
+            directory.mkdir()
+            self._contexts[name] = self_signed(directory, name)
+        return self._contexts[name], str(directory / CERTIFICATE)
+
+    def of_check(self, check: NetworkCheckConfig) -> Backend | None:
+        address, port = check.target.address, None if check.PORTLESS else check.target.port
+        backend = super().of_check(check)
+        if backend is not None or self._sandbox.is_named(str(address), port):
+            return backend
+        return self._absent[target_of(check).is_datagram, address in self._addresses]
+
+    def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
+        if self._sandbox.is_named(str(endpoint.address), endpoint.port or None):
+            return False
+        if not endpoint.port or is_datagram is None:
+            return endpoint.address not in self._addresses
+        return Target(endpoint, is_datagram) not in self._described
+
+    async def aclose(self) -> None:
+        for backend in (*self._backends.values(), *self._absent.values()):
+            await backend.server.aclose()
+        await super().aclose()
+        if self._certificates is not None:
+            self._certificates.cleanup()
+
+
+def create_backends(
+    backends: BackendChoice | Mapping[str, BackendChoice] | None, servers: Iterable[DescribedServer] | None
+) -> Backends | None:
+    """Raises TypeError, ValueError."""
+    if servers is not None and backends is not None:
+        raise TypeError("give either `servers` or `backends`")
+    if servers is not None:
+        return DescribedBackends(servers)
+    return None if backends is None else Backends(backends)
+
+
+def _answer(page: Page) -> Answer:
+    if isinstance(page, Answer):
+        return page
+    return (
+        Answer(page, b"")
+        if isinstance(page, int)
+        else Answer(body=page.encode() if isinstance(page, str) else page)
+    )

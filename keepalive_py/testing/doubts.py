@@ -1,0 +1,79 @@
+"""Warnings about an expectation that holds, but could not have failed."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import os
+import warnings
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from keepalive_py.health.checker_state import behaviour_of
+from keepalive_py.health.service_state import ServerState
+from keepalive_py.health.verdict import Unknown
+from keepalive_py.net import Protocol
+from keepalive_py.testing.backends import Backends
+from keepalive_py.testing.spellings import service_name
+
+__all__ = ["CHECKED_KINDS", "KitWarning", "about_checks", "about_clients", "about_kind", "warn"]
+
+PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
+MAX_LISTED: Final = 5
+# The events that follow from the results of checks.
+CHECKED_KINDS: Final = frozenset((
+    "check_passed", "check_failed", "attempt_failed", "part_passed", "server_up", "server_down",
+    "weight_changed", "server_kept_despite_failure", "server_suppressed", "quorum_gained", "quorum_lost",
+    "failover", "sorry_server_in", "pool_emptied",
+))  # fmt: skip
+
+
+class KitWarning(UserWarning):
+    """The test passes, but shows less than it seems to."""
+
+
+def warn(title: str, doubts: Iterable[str]) -> None:
+    """Warn at the line of the test, if there are doubts."""
+    texts, level, frame = list(dict.fromkeys(doubts)), 1, inspect.currentframe()
+    while frame and frame.f_code.co_filename.startswith((f"{PACKAGE}/", contextlib.__file__)):
+        level, frame = level + 1, frame.f_back
+    if texts:
+        more = f"; and {len(texts) - MAX_LISTED} more" if len(texts) > MAX_LISTED else ""
+        warnings.warn(f"{title}: {'; '.join(texts[:MAX_LISTED])}{more}", KitWarning, stacklevel=level)
+
+
+def about_checks(servers: Iterable[ServerState], kind: str | None = None, *, are_real: bool) -> Iterator[str]:
+    """Yield the checks of a kind, or of any, that have not judged their server."""
+    for server in servers:
+        for checker in server.checkers:
+            check, name = checker.config, server.rs.endpoint
+            if kind not in (None, check.KIND) or behaviour_of(check).event_driven:
+                continue
+            if checker.last is None:
+                yield f"{name} was never checked by its {check.KIND}, which runs every {check.delay_loop:g} s"
+            elif are_real and isinstance(checker.last, Unknown):
+                yield f"the {check.KIND} of {name} cannot run: {checker.last.detail}"
+
+
+def about_kind(
+    kind: str, servers: Sequence[ServerState], check: str | None, *, are_real: bool
+) -> Iterator[str]:
+    """Yield why these servers may not have had the chance to cause an event."""
+    if kind not in CHECKED_KINDS:
+        return
+    checks = [checker.config for server in servers for checker in server.checkers]
+    if not checks:
+        yield "no such server has a check"
+    elif kind == "attempt_failed" and not any(each.log_all_failures for each in checks):
+        yield "that event needs `log_all_failures`"
+    yield from about_checks(servers, check, are_real=are_real)
+
+
+def about_clients(servers: Iterable[ServerState], backends: Backends) -> Iterator[str]:
+    """Yield the servers that pass their checks, and whose clients would fail."""
+    for server in servers:
+        if server.alive and server.service is not None:
+            vs, endpoint = server.service.vs, server.rs.endpoint
+            is_plain = vs.endpoint is not None and vs.protocol is not Protocol.SCTP
+            if backends.is_absent(endpoint, is_datagram=vs.protocol is Protocol.UDP if is_plain else None):
+                yield f"{endpoint} gets clients of {service_name(vs)}, but no such server is described"

@@ -1,0 +1,103 @@
+"""The services, servers, checks, instances and addresses of the configurations that a daemon has read."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection
+from ipaddress import IPv4Network, IPv6Network
+
+from keepalive_py.announcer.component import block_of
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.net import parse_address
+from keepalive_py.plan.desired import slots
+from keepalive_py.testing.spellings import UnknownName, canonical, service_name, spellings, unknown
+
+__all__ = ["Names", "table_name"]
+
+
+@dataclass(slots=True)
+class _Service:
+    """`entries` are its names in the table, and `servers` has the kinds of checks by ADDRESS:PORT."""
+
+    protocol: str
+    entries: set[str] = field(default_factory=set)
+    ports: set[int] = field(default_factory=set)
+    servers: dict[str, tuple[str, ...]] = field(default_factory=dict)
+
+
+class Names:
+    """A name stays when a reload removes it, because its events stay. All arguments are canonical."""
+
+    def __init__(self) -> None:
+        self.instances: set[str] = set()
+        self.prefixes: set[IPv4Network | IPv6Network] = set()
+        self.addresses: set[str] = set()
+        self._services: dict[str, _Service] = {}
+
+    def learn(self, config: Config) -> None:
+        for vs in config.virtual_servers:
+            service = self._services.setdefault(service_name(vs), _Service(vs.protocol.name))
+            keys = [slot.service.key for slot in slots(vs, config)]
+            service.entries.update(map(str, keys))
+            service.ports.update(key.endpoint.port for key in keys if key.endpoint)
+            for rs in vs.real_servers:
+                known = service.servers.get(str(rs.endpoint), ())
+                service.servers[str(rs.endpoint)] = tuple({*known, *(check.KIND for check in rs.checks)})
+        self.addresses.update(str(line.address) for line in config.static_addresses)
+        for name, each in config.vrrp_instances.items():
+            self.instances.add(name)
+            self.addresses.update(
+                str(line.address) for line in (*each.virtual_addresses, *each.excluded_addresses)
+            )
+        if (block := block_of(config)) is not None:
+            self.prefixes.update(block.prefixes)
+
+    def is_service(self, wanted: str | None, service: str) -> bool:
+        """Tell whether `wanted` selects a service. Each address of a group selects it, and so does None."""
+        entries = self._services[service].entries if service in self._services else ()
+        return wanted is None or any(wanted in spellings(each) for each in (service, *entries))
+
+    def is_server(self, wanted: str | None, service: str, server: str) -> bool:
+        """A server without a port stands in the table with the ports of its service."""
+        if wanted is None or service not in self._services:
+            return wanted is None or bool(server) and wanted.rpartition(" ")[2] in spellings(server)
+        known, names = self._services[service], [server]
+        if server.endswith(":0"):
+            names += [f"{server[:-1]}{port}" for port in known.ports]
+        return any(wanted in spellings(f"{known.protocol} {each}") for each in names)
+
+    def entries(self, service: str) -> set[str]:
+        """Return the names in the table of the virtual servers that are called so."""
+        named = (each for name, each in self._services.items() if service in spellings(name))
+        return {entry for each in named for entry in each.entries}
+
+    def require(self, service: str | None, server: str | None, check: str | None = None) -> None:
+        """Raises UnknownName unless the three go together."""
+        services = {name: each for name, each in self._services.items() if self.is_service(service, name)}
+        if service is not None and not services:
+            raise unknown("service", service, self._services)
+        servers = [(name, *item) for name, each in services.items() for item in each.servers.items()]
+        checks = [kinds for name, each, kinds in servers if self.is_server(server, name, each)]
+        if server is not None and not checks:
+            subject = "real server" if service is None else f"real server of {service} is"
+            raise unknown(subject, server, {each for _, each, _ in servers})
+        if check is not None and check not in (kinds := {kind for each in checks for kind in each}):
+            raise unknown(f"check of {server or service or 'any server'} is a", check, kinds)
+
+    def require_address(self, address: str) -> None:
+        """Raises UnknownName unless VRRP or BGP can give the node this address."""
+        with contextlib.suppress(ValueError):
+            if address in self.addresses or any(parse_address(address) in each for each in self.prefixes):
+                return
+        raise unknown("virtual address", address, {*self.addresses, *map(str, self.prefixes)})
+
+
+def table_name(name: object, present: Collection[str]) -> str:
+    """Return the one of the `present` services or servers that is meant, or else the canonical name. Raises
+    UnknownName if several are."""
+    wanted = canonical(name)
+    meant = [wanted] if wanted in present else [each for each in present if wanted in spellings(each)]
+    if len(meant) > 1:
+        raise UnknownName(f"{name} can mean {' or '.join(meant)}: write one of these")
+    return meant[0] if meant else wanted

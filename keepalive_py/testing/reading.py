@@ -1,0 +1,101 @@
+"""The daemon's reading of a configuration, with what the simulated host knows about scripts and keys."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.source import Source
+from keepalive_py.config.model import Config
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.config.tools.render import SourceLines, render_text
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords
+from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
+from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, selected
+from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import ConfigError
+from keepalive_py.notify.script_check import ScriptChecker, replace_fields
+from keepalive_py.notify.security import ScriptPolicy, daemon_account
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.system import log
+from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
+from keepalive_py.testing.doubts import warn
+
+__all__ = ["load_runnable", "loaded", "vetted"]
+
+
+def loaded(
+    options: Options,
+    known: KnownBlocks | None = None,
+    capture: ConfigSnapshot | None = None,
+    checkout: Checkout | None = None,
+) -> LoadedConfig:
+    """Load the configuration without script security: check scripts run as the user of the test."""
+    begun = time.time_ns()
+    source: Source | None = checkout.source(options) if checkout and capture is None else None
+    config, capture = read_recorded(options, capture, known or KnownBlocks(), source)
+    config = selected(config, options)
+    return LoadedConfig(
+        config.config,
+        config.diagnostics,
+        files=config.files,
+        watched=tuple(map(checkout.pattern, config.watched)) if checkout else config.watched,
+        known=config.known,
+        capture=capture,
+        begun=begun,
+    )
+
+
+def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> LoadedConfig:
+    """Raises ConfigError if the daemon would not start, and with `strict` if it would lose something."""
+    ready = loaded(options, checkout=checkout)
+    why = start_obstacle(options, ready)
+    if why or (strict and ready.losses):
+        shown = [
+            each for each in ready.diagnostics if each.is_loss or (why and each in ready.errors)
+        ]
+        text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
+        if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
+            text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
+        raise ConfigError(text)
+    if strict:
+        warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
+    return ready
+
+
+def vetted(
+    ready: LoadedConfig, checkout: Checkout, is_own: Callable[[str], bool], *, runs_checks: bool
+) -> LoadedConfig:
+    """Add what the daemon finds about the files of the test, and about the scripts that really run. The
+    simulated host has all others."""
+    config = ready.config
+    assert config is not None
+    checker = ScriptChecker(ScriptPolicy(daemon_account()))
+    for check in (each for vs in config.virtual_servers for rs in vs.real_servers for each in rs.checks):
+        script = getattr(check, "script", None)
+        if isinstance(script, Script) and (runs_checks or ("/" in script.argv[0] and is_own(script.argv[0]))):
+            checker.check(
+                replace_fields(check, script=replace(checkout.script(script), user=None, group=None))
+            )
+    diagnostics = (*ready.diagnostics, *_about_keys(config, is_own))
+    return replace(ready, diagnostics=diagnostics, disabled=tuple(checker.disabled))
+
+
+def _about_keys(config: Config, is_own: Callable[[str], bool]) -> Iterator[Diagnostic]:
+    instances = {
+        name: each
+        for name, each in config.vrrp_instances.items()
+        if each.hmac and all(is_own(key.file) for key in each.hmac.keys if key.file)
+    }
+    sessions = {
+        name: each
+        for name, each in config.bfd_instances.items()
+        if all(is_own(key.file) for key in each.keys if key.file)
+    }
+    own = Loaded(replace(config, vrrp_instances=instances, bfd_instances=sessions), (), (), ())
+    yield from read_hmac_keys(read_bfd_passwords(own)).diagnostics
