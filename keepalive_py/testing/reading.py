@@ -56,9 +56,7 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     ready = loaded(options, checkout=checkout)
     why = start_obstacle(options, ready)
     if why or (strict and ready.losses):
-        shown = [
-            each for each in ready.diagnostics if each.is_loss or (why and each in ready.errors)
-        ]
+        shown = [each for each in ready.diagnostics if each.is_loss or (why and each in ready.errors)]
         text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
         if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
             text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
