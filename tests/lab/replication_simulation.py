@@ -465,7 +465,7 @@ def simulate(seed, history=World.run):
         mock.patch.multiple(
             replicator, create_contexts=lambda _: (None, None), send_resets=world.send_resets
         ),
-        mock.patch.multiple(replicator, log=log, MAX_COMPARE_DUTY_CYCLE=1e9),
+        mock.patch.multiple(replicator, log=log, time=SimpleNamespace(thread_time=float)),
         mock.patch.multiple(peer, log=log, time=SimpleNamespace(time=now)),
         mock.patch.object(server, "time", SimpleNamespace(time=lambda: now() + error)),
         asyncio.Runner(loop_factory=Loop) as runner,

@@ -150,7 +150,7 @@ def test_attempts_to_reach_a_dead_member_copy_nothing(pair: Pair, monkeypatch: p
 
 def test_the_number_of_copies_follows_the_table(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replicator, "MIN_COMPARE_INTERVAL", 0.1)
-    monkeypatch.setattr(replicator, "MAX_COMPARE_DUTY_CYCLE", 0.1)
+    monkeypatch.setattr(replicator, "COMPARE_INTERVAL", 0.1)
     connect(pair)
     pair[0].add(records(7))
     equal(lambda: pair[0].status().copies_held, 7, within=TIMEOUT, what="copies")

@@ -72,6 +72,11 @@ def decode_groups(
             ]
 
 
+def rearrange(rows: Iterable[bytes], length: int, offsets: Sequence[int]) -> list[bytes]:
+    """Return the bytes at these offsets of each of the rows, which all have this length."""
+    return split(_select(b"".join(rows), length, offsets), len(offsets))
+
+
 def _select(table: bytes, length: int, offsets: Sequence[int]) -> bytearray:
     """Return the bytes at these offsets of each row of this length."""
     width = len(offsets)

@@ -15,11 +15,12 @@ from __future__ import annotations
 
 import struct
 from array import array
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from functools import cache
 from operator import itemgetter
 from typing import Final, NamedTuple
 
+from keepalive_py.kernel.codecs.columns import expand, rearrange
 from keepalive_py.kernel.codecs.conntrack import ASSURED, GET, SEEN_REPLY, SUBSYSTEM, Flow
 from keepalive_py.kernel.codecs.conntrack_times import LABEL, LABEL_MASK, LABELS, LABELS_MASK, STAMP_MASK
 from keepalive_py.kernel.codecs.netlink import (
@@ -59,8 +60,10 @@ def extract_ends(records: Iterable[Record]) -> list[Ends]:
     return [record[: len(record) // 2] for record in records]
 
 
-def extract_server_ends(records: Iterable[Record]) -> list[Ends]:
+def extract_server_ends(records: Collection[Record]) -> list[Ends]:
     """Return the ends of the servers' packets."""
+    if len(records) > 50 and sum(map(len, records)) == 26 * len(records):  # IPv4, in a third of the time
+        return rearrange(records, 26, expand((0, 1), (19, 6), (13, 6)))
     return [
         each[:1] + each[19:25] + each[13:19] if len(each) == 26 else each[:1] + each[55:73] + each[37:55]
         for each in records

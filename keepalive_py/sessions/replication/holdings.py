@@ -40,6 +40,11 @@ class End(NamedTuple):
     earliest: float
     latest: float
 
+    @classmethod
+    def after(cls, earliest: float, latest: float) -> End:
+        """Allow for the error of the clocks, and round up, so that many connections share a report."""
+        return cls(*(math.ceil((time + CLOCK_ERROR) * 8) / 8 for time in (earliest, latest)))
+
     @property
     def next_stamp(self) -> float:
         """Return the stamp with which a connection goes on if this end was wrong."""
@@ -166,4 +171,6 @@ def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, kee
 def _end_of(closed: Entry, stamp: float, now: float) -> End:
     """Return the end that an entry shows, for a member that has its connection as open with this stamp."""
     latest = now if closed.last_packet == UNKNOWN else min(closed.last_packet + 1, now)
-    return End(min(max(closed.stamp, stamp) + CLOCK_ERROR, now), latest + CLOCK_ERROR)
+    began = max(closed.stamp, stamp)
+    end = End.after(latest - 1 if began == UNKNOWN else began, latest)
+    return end._replace(earliest=min(end.earliest, now))

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections import deque
-from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from collections.abc import Collection
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends
 from keepalive_py.sessions.replication.holdings import End
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 
-GENERATION_SIZE: Final = 100_000  # ends; both generations take 25 MB
+GENERATION_SIZE: Final = 100_000  # connections, 12 MB
 GENERATION_TIME: Final = 60.0  # s with all members connected, in which they have compared their tables
-RECENT_TIME: Final = 3 * LINGER_TIME  # s for which stamps are kept
+
+T = TypeVar("T", float, End)
 
 
 class Report(NamedTuple):
@@ -26,28 +26,53 @@ class Report(NamedTuple):
     is_own: bool = False
 
 
+class Latest(Generic[T]):
+    """The latest time for each of the recent ends, in two generations. `forgotten` is the latest that was
+    dropped with the older one."""
+
+    def __init__(self, never: T) -> None:
+        self.young: dict[Ends, T] = {}
+        self.old: dict[Ends, T] = {}
+        self.forgotten: T = never
+        self._latest: T = never
+        self._latest_old: T = never
+
+    def note(self, ends: Collection[Ends], time: T) -> None:
+        if len(self.young) >= GENERATION_SIZE:
+            self.rotate()
+        known = self.look_up(ends) if time < self._latest else {}
+        self._latest = max(self._latest, time)
+        self.young.update(dict.fromkeys(ends, time))
+        self.young.update({each: later for each, later in known.items() if later > time})
+
+    def look_up(self, ends: Collection[Ends]) -> dict[Ends, T]:
+        return {each: known[each] for known in (self.old, self.young) for each in known.keys() & ends}
+
+    def select_later(self, ends: Collection[Ends], time: T) -> set[Ends]:
+        generations = (self.old, self.young) if self._latest_old > time else (self.young,)
+        return {each for known in generations for each in ends if known.get(each, time) > time}
+
+    def rotate(self) -> None:
+        self.old, self.young = self.young, {}
+        self.forgotten, self._latest_old = self._latest_old, self._latest
+
+
 class Journal:
     """Remembers ends, so that a late copy cannot bring a connection back, and holds each report for
     LINGER_TIME. It outlives a change of the settings."""
 
     def __init__(self) -> None:
-        self._young: dict[Ends, End] = {}
-        self._old: dict[Ends, End] = {}
-        self._calm_since = -math.inf
+        self._ends = Latest(End(-math.inf, -math.inf))
+        self._stamps = Latest(-math.inf)
+        self._calm_since = self._gap_until = -math.inf
         self._lingering: list[Report] = []
-        self._stamps: deque[tuple[float, set[Ends]]] = deque()
-        self._complete_since = -math.inf  # all later stamps are in `_stamps`
 
     def note(self, ends: Collection[Ends], end: End) -> None:
-        if len(self._young) >= GENERATION_SIZE:
-            self._old, self._young = self._young, {}
-        later = {each: known for each, known in self.look_up(ends).items() if known > end}
-        self._young.update(dict.fromkeys(ends, end))
-        self._young.update(later)
+        self._ends.note(ends, end)
 
     def look_up(self, ends: Collection[Ends]) -> dict[Ends, End]:
         """Return the latest end of those that have one."""
-        return {each: known[each] for known in (self._old, self._young) for each in known.keys() & ends}
+        return self._ends.look_up(ends)
 
     def add(self, report: Report) -> None:
         self.note(report.ends, report.end)
@@ -61,32 +86,30 @@ class Journal:
         return due
 
     def since(self, time: float) -> dict[Ends, End]:
-        return {ends: end for ends, end in (self._old | self._young).items() if end.latest >= time}
+        return {ends: end for ends, end in (self._ends.old | self._ends.young).items() if end.latest >= time}
 
     def expire(self, now: float, *, is_member_away: bool) -> None:
-        self.note_gap(now - RECENT_TIME)
-        while self._stamps and self._stamps[0][0] < self._complete_since:
-            self._stamps.popleft()
         if is_member_away:
             self._calm_since = now
         elif now > self._calm_since + GENERATION_TIME:
-            self._old, self._young, self._calm_since = self._young, {}, now
+            self._calm_since = now
+            self._ends.rotate()
+            self._stamps.rotate()
 
-    def note_stamp(self, ends: Iterable[Ends], stamp: float) -> None:
+    def note_stamp(self, ends: Collection[Ends], stamp: float) -> None:
         """Note that the table may have entries with these ends, and with this stamp at most."""
-        if stamp > self._complete_since:
-            self._stamps.append((stamp, set(ends)))
+        self._stamps.note(ends, stamp)
 
     def note_gap(self, until: float) -> None:
         """Note that connections may have begun unnoticed."""
-        self._complete_since = max(self._complete_since, until)
+        self._gap_until = until
 
-    def select_reused(self, ends: set[Ends], end: End) -> set[Ends]:
+    def select_reused(self, ends: Collection[Ends], end: End) -> set[Ends]:
         """Return those that a later connection is known to have."""
-        return set[Ends]().union(*(ends & some for stamp, some in self._stamps if stamp > end.earliest))
+        return self._stamps.select_later(ends, end.earliest)
 
     def knows_stamps_after(self, end: End) -> bool:
-        return end.earliest >= self._complete_since
+        return end.earliest >= max(self._gap_until, self._stamps.forgotten)
 
 
 def group_reports(ended: dict[Ends, End]) -> list[Report]:

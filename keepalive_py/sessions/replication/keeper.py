@@ -133,7 +133,7 @@ class Keeper:
     def renew(self, size: int, ends: bytes) -> None:
         """Have those copied again that are used here. Copies would renew each other for ever."""
         found = self.table.find(size, ends)
-        self.missing += extract_server_ends(record for record in found if not found[record].is_copy)
+        self.missing += extract_server_ends([record for record in found if not found[record].is_copy])
 
     def reopen(self, ends: Collection[Ends], at: float) -> None:
         """Take entries that a SYN has met: the kernel leaves them their old times. The rules drop the SYN if
@@ -141,7 +141,7 @@ class Keeper:
         guests = self._select_guests(ends)
         self.stamp(set(ends) - guests, at)
         idle = self._look_up(guests).items()
-        self._delete(extract_server_ends(r for r, entry in idle if entry.last_packet <= at - LINGER_TIME))
+        self._delete(extract_server_ends([r for r, entry in idle if entry.last_packet <= at - LINGER_TIME]))
 
     def stamp(self, ends: Iterable[Ends], at: float) -> None:
         """Note that these connections have begun at this time."""
@@ -157,13 +157,13 @@ class Keeper:
     def forget(self, report: Report) -> None:
         """Delete the entries that a report concerns. Reading an entry costs more than all other work for its
         copy, so that is left out where no later connection can have the ends."""
-        doubted, end = set(report.ends), report.end
+        doubted, end = report.ends, report.end
         if report.is_certain and report.is_own:  # the entries are closing, and expire
             doubted = self._select_guests(doubted)
         elif report.is_certain and self.journal.knows_stamps_after(end):
             ours = select_destinations(doubted, self._local) if self._local else ()
             ended, doubted = doubted, self.journal.select_reused(doubted, end).union(ours)
-            self._delete(ended - doubted if doubted else report.ends)
+            self._delete(set(ended) - doubted if doubted else ended)
         held, guests, obsolete = self._look_up(doubted), self._select_guests(doubted), []
         for ends, (record, entry) in zip(extract_server_ends(held), held.items(), strict=True):
             # A closed entry keeps its ports from early reuse, and a client may send after the server's FIN.

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import groupby, islice
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Final
 
@@ -82,11 +82,20 @@ def join_records(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
 
 def group_records(records: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the size of addresses and records of one protocol, as many as fit into a message."""
-    protocol = itemgetter(0)
-    for length, family in groupby(sorted(records, key=len), len):
-        for _, group in groupby(sorted(family, key=protocol), protocol):
-            while some := list(islice(group, min(MAX_RECORDS, MAX_BODY // length))):
-                yield SIZES[length], some
+    for family in _partition(records, len):
+        length = len(family[0])
+        count = min(MAX_RECORDS, MAX_BODY // length)
+        for group in _partition(family, itemgetter(0)):
+            for start in range(0, len(group), count):
+                yield SIZES[length], group[start : start + count]
+
+
+def _partition(records: Iterable[bytes], key: Callable[[bytes], int]) -> Iterator[list[bytes]]:
+    rest = sorted(records, key=key)
+    while rest:
+        end = bisect_right(rest, key(rest[0]), key=key)
+        yield rest[:end]
+        del rest[:end]
 
 
 def encode_stamps(stamps: Sequence[float], offset: float = 0.0) -> bytes:

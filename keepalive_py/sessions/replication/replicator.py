@@ -53,9 +53,11 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
-MIN_COMPARE_INTERVAL: Final = 10.0  # s
-MAX_COMPARE_DUTY_CYCLE: Final = 0.005  # of a processor
+MIN_COMPARE_INTERVAL, COMPARE_INTERVAL = 10.0, 30.0  # s
+# Of a processor: comparisons are more frequent below the first share, and rarer above the second.
+MIN_COMPARE_DUTY_CYCLE, MAX_COMPARE_DUTY_CYCLE = 0.001, 0.01
 SETTLE_TIME: Final = 5.0  # s: a routine comparison leaves younger connections to their events
+MAX_BUSY_TIME: Final = 0.02  # s after which other tasks get turns: a member without pongs counts as dead
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
 RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
@@ -80,7 +82,7 @@ class Replicator:
         for ends, at in table.read_noted(REOPENED):
             self._keeper.reopen([ends], at)
         for ends, at in table.read_noted(RESETS):
-            self._journal.note([ends], End(at + CLOCK_ERROR, at + CLOCK_ERROR))
+            self._journal.note([ends], End.after(at, at))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._compare = asyncio.Event()
         self._server = ReplicationServer(settings, listening, self._keeper, self.counters, self._compare.set)
@@ -167,7 +169,7 @@ class Replicator:
             is_complete = False  # after an error, the events that were read are gone
             with log.guard("copying connections"):
                 has_overflowed = await self._read_events()
-                self._send_changes()
+                await self._send_changes()
                 is_complete = not has_overflowed
                 if has_overflowed:
                     log.frequent_event(
@@ -204,28 +206,28 @@ class Replicator:
         ]
         for timeout, ends in events.expired:
             reports.append(Report(ends, End(end.earliest - timeout, end.latest - timeout), is_own=True))
-        for report in reports:
-            if report.ends:
-                self.counters["ended"] += len(report.ends)
-                self._sender.report(report)
+        if reports := [report for report in reports if report.ends]:
+            self.counters["ended"] += sum(len(report.ends) for report in reports)
+            self._sender.report(reports)
         if events.lost:
             self._sender.broadcast(encode_records(Kind.LOST, events.lost))
         has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
         if has_lost and self._lost_at < self._answered_at():
             self._lost_at = self._table.now()
 
-    def _send_changes(self) -> None:
+    async def _send_changes(self) -> None:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
         keeper, now = self._keeper, self._table.now()
         self._copy(self._pending.take(now), are_new=True)
         if keeper.ended or keeper.newer:
             ended, newer, keeper.ended, keeper.newer = keeper.ended, keeper.newer, {}, {}
-            for report in group_reports(ended):
-                self._sender.report(report)
+            self._sender.report(group_reports(ended))
             self._sender.show(newer)
         for report in self._journal.take(now):
             self._sender.report_late(report)
             keeper.forget(report)
+            if self._table.now() > now + MAX_BUSY_TIME:
+                await asyncio.sleep(0)
         if keeper.missing:
             missing, keeper.missing = keeper.missing, []
             self._copy_again(missing)
@@ -279,7 +281,9 @@ class Replicator:
                 await asyncio.sleep(1)
                 self._must_copy_all = True
                 self._compare.set()
-            interval = max((time.thread_time() - started) / MAX_COMPARE_DUTY_CYCLE, MIN_COMPARE_INTERVAL)
+            cost = time.thread_time() - started
+            interval = min(cost / MIN_COMPARE_DUTY_CYCLE, COMPARE_INTERVAL)
+            interval = max(interval, cost / MAX_COMPARE_DUTY_CYCLE, MIN_COMPARE_INTERVAL)
 
     async def _send_table(self, newest: float, *, copies_too: bool) -> None:
         """Send the entries with stamps up to `newest`, and count all. Without `copies_too` copies are only

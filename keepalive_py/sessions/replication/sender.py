@@ -67,13 +67,17 @@ class Sender:
             for peer in self._select(has_stamps=True):
                 peer.send([encode_stamps(stamps, peer.offset), message])
 
-    def report(self, report: Report) -> None:
+    def report(self, reports: Iterable[Report]) -> None:
         """Tell all members of ends, this node too: any of them may have an entry."""
-        self._journal.add(report)
-        for size, body in join_records(report.ends):
-            for peer in self._select(has_stamps=True):
-                end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
-                peer.send([encode(Kind.OVER, size, end + body)])
+        messages: dict[Peer, list[bytes]] = {peer: [] for peer in self._select(has_stamps=True)}
+        for report in reports:
+            self._journal.add(report)
+            for size, body in join_records(report.ends):
+                for peer, queued in messages.items():
+                    end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
+                    queued.append(encode(Kind.OVER, size, end + body))
+        for peer, queued in messages.items():
+            peer.send([b"".join(queued)])
 
     def report_late(self, report: Report) -> None:
         """Tell the members without stamps of a report that has lingered."""

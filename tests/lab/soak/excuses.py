@@ -10,7 +10,7 @@ from keepalive_py.sessions.kernel import MAX_COPY_TIME
 MAX_YOUTH = 0.6  # s: a connection that is older survives its node
 MAX_UDP_YOUTH = 3.5  # s: conntrack waits 2 s and for the next datagram
 REPORT_TIME = 0.6  # s for which only the node that saw an end knows of it
-HEALING_TIME = 25.0  # s in which a reset entry expires, and the members compare their tables
+HEALING_TIME = 35.0  # s in which the members compare their tables
 
 
 class Excuse(enum.Enum):

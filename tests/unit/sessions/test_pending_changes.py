@@ -62,3 +62,16 @@ def test_only_the_latest_ends_are_remembered(monkeypatch):
     for port in range(100):
         journal.note([ends(port)], End(port, port))
     assert list(journal.since(0)) == list(map(ends, range(80, 100)))
+
+
+def test_a_late_end_needs_no_look_at_the_table_until_later_stamps_are_forgotten(monkeypatch):
+    """Otherwise a node that has fallen behind would get slower."""
+    monkeypatch.setattr(journals, "GENERATION_SIZE", 1)
+    journal, end = Journal(), End(2, 2)
+    for port in (1, 3, 4):
+        journal.note_stamp([ends(port)], port)
+    journal.expire(1000, is_member_away=True)
+    assert journal.knows_stamps_after(end)
+    assert journal.select_reused([ends(1), ends(3), ends(4)], end) == {ends(3), ends(4)}
+    journal.note_stamp([ends(5)], 5)
+    assert not journal.knows_stamps_after(end)

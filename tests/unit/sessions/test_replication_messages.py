@@ -87,6 +87,22 @@ def test_a_message_has_a_limited_number_of_connections() -> None:
     assert [len(messages.decode_records(*each)) for each in received] == [messages.MAX_RECORDS, 1]
 
 
+def test_no_message_is_longer_than_an_earlier_release_accepts():
+    assert max(len(body) for _, body in messages.join_records(RECORDS * 2000)) <= 64_000
+
+
+@pytest.mark.parametrize("kinds", [2, 3])
+def test_the_servers_ends_of_many_connections(kinds):
+    ends = [changes.ENDS_RECORDS[len(f.client)].pack(f.protocol, *f[7:], *f[5:7]) for f in FLOWS[:kinds]]
+    assert changes.extract_server_ends(RECORDS[:kinds] * 100) == ends * 100
+
+
+@pytest.mark.parametrize("stamps", [[1.0, 1.0], [-5.5, float("-inf")]])
+def test_stamps_arrive_as_they_were_sent(stamps):
+    ((_, body),) = parts([messages.encode_stamps(stamps, 7)])
+    assert list(messages.decode_stamped(4, b"".join(RECORDS[:2]), body, 7).values()) == stamps
+
+
 def test_ends_arrive_as_they_were_sent() -> None:
     received = parts(messages.encode_records(Kind.FIND, changes.extract_ends(RECORDS)))
     assert [changes.ENDS_RECORDS[size].unpack(body) for size, body in received] == [
