@@ -15,6 +15,7 @@ An `Excuse` waives one law for one connection. The seed fixes the whole history.
 import asyncio
 import contextlib
 import enum
+import gc
 import heapq
 import itertools
 import math
@@ -485,6 +486,8 @@ def describe(counts):
 
 if __name__ == "__main__":
     count, first = (*map(int, sys.argv[1:]), 0)[:2]
+    gc.freeze()
+    gc.set_threshold(100_000)
     failures, counts = 0, Counter()
     for each in range(first, first + count):
         try:
@@ -492,6 +495,8 @@ if __name__ == "__main__":
         except Violation as error:
             failures += 1
             print(error, flush=True)
+        if not (done := each - first + 1) % 500 and done < count:
+            print(f"{done} histories so far, {failures} with a violation", flush=True)
     print(describe(counts))
     print(f"{failures} of {count} histories violate a law")
     sys.exit(bool(failures))

@@ -232,8 +232,8 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
     )
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
     ended += [each for _, ends in expired for each in ends]
-    assert sorted(ended) == sorted(extract_server_ends(each for each in ours if each[-1] != established))
-    assert sorted(deleted) == sorted(extract_server_ends(each for each in ours if each[-1] == established))
+    assert sorted(ended) == sorted(extract_server_ends([each for each in ours if each[-1] != established]))
+    assert sorted(deleted) == sorted(extract_server_ends([each for each in ours if each[-1] == established]))
     assert not dropped
     assert not lost
 

@@ -29,7 +29,9 @@ def expand(*fields: tuple[int, int]) -> list[int]:
 
 def split(data: bytes | bytearray, length: int) -> list[bytes]:
     """Cut data into records of this length. Raises struct.error if a rest remains."""
-    return list(chain.from_iterable(struct.iter_unpack(f"{length}s", data)))
+    bulk = len(data) - len(data) % (50 * length)  # a tuple for each record would take three times as long
+    rows = struct.iter_unpack(f"{length}s" * 50, data[:bulk]), struct.iter_unpack(f"{length}s", data[bulk:])
+    return list(chain(*rows[0], *rows[1]))
 
 
 def locate_attributes(message: bytes) -> dict[int, tuple[int, int]]:

@@ -39,7 +39,7 @@ PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
 _STATUS, _PROTOINFO, _TIMEOUT, _STATUS_MASK = 3, 4, 7, 26
 _TCP, _FLAGS_ORIGINAL, _FLAGS_REPLY = 1, 4, 5  # CTA_PROTOINFO_TCP and its attributes
-_CLOSE_INIT, _ACK_SEEN = 0x04, 0x20  # IP_CT_TCP_FLAG_CLOSE_INIT and _MAXACK_SET
+CLOSE_INIT, ACK_SEEN = 0x04, 0x20  # IP_CT_TCP_FLAG_CLOSE_INIT and _MAXACK_SET
 
 # A nested tuple: nest, nest of addresses, source, destination, nest of the protocol, its
 # number, source port, destination port; twice, original and reply.
@@ -116,14 +116,9 @@ def decode_details(raw: memoryview | bytes, start: int, end: int) -> tuple[int, 
     return _decode_known_layout(raw, start, end - start) or _decode_attributes(raw, start, end)
 
 
-def has_server_closed_first(entry: memoryview) -> bool:
-    """Return whether the first FIN that an entry of TCP saw was the server's. Raises WireError."""
-    return bool(_tcp_flags(entry)[1] & _CLOSE_INIT)
-
-
 def has_seen_packets(entry: memoryview) -> bool:
     """Return False for an entry of TCP that a program has created, until it is used. Raises WireError."""
-    return any(flags & _ACK_SEEN for flags in _tcp_flags(entry))
+    return any(flags & ACK_SEEN for flags in _tcp_flags(entry))
 
 
 def _tcp_flags(entry: memoryview) -> list[int]:

@@ -22,7 +22,6 @@ from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.columns import expand, rearrange
 from keepalive_py.kernel.codecs.conntrack import ASSURED, GET, SEEN_REPLY, SUBSYSTEM, Flow
-from keepalive_py.kernel.codecs.conntrack_times import LABEL, LABEL_MASK, LABELS, LABELS_MASK, STAMP_MASK
 from keepalive_py.kernel.codecs.netlink import (
     ATTRIBUTE,
     HEADER,
@@ -38,6 +37,9 @@ NEW: Final = 0  # IPCTNL_MSG_CT_NEW
 DELETE: Final = 2  # IPCTNL_MSG_CT_DELETE
 NESTED: Final = 1 << 15  # NLA_F_NESTED
 TUPLE_ORIG, TUPLE_REPLY, STATUS, PROTOINFO, NAT_SRC, TIMEOUT, NAT_DST = 1, 2, 3, 4, 6, 7, 13  # ctattr_type
+LABELS, LABELS_MASK = 22, 23
+LABEL: Final = struct.Struct("=4xId")  # expiry and stamp. The labels 0 to 31 are left to other programs
+STAMP_MASK, LABEL_MASK = bytes(8) + b"\xff" * 8, bytes(4) + b"\xff" * 12
 CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED
 SEQUENCE: Final = 8  # offset in the header
 BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
@@ -173,16 +175,18 @@ class _Template:
         those of the first; the others differ in what is in the records, and in the stamp at their end."""
         count = len(records) // length
         first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
-        messages = bytearray(first) * count
-        step = self._head[0]
+        step, packed = self._head[0], array("d", stamps).tobytes()
         numbers = array("I", range(sequence, sequence + count)).tobytes()
-        for i in range(4):
-            messages[SEQUENCE + i :: step] = numbers[i::4]
-        for target, source in self._columns:
-            messages[target::step] = records[source::length]
-        packed = array("d", stamps).tobytes()
-        for i in range(8 if stamps else 0):
-            messages[step - 8 + i :: step] = packed[i::8]
+        columns = (
+            *((SEQUENCE + i, numbers[i::4]) for i in range(4)),
+            *((target, records[source::length]) for target, source in self._columns),
+            *((step - 8 + i, packed[i::8]) for i in range(8) if stamps),
+        )
+        first = first[:-8] + packed[:8] if stamps else first
+        messages = bytearray(first) * count
+        for target, column in columns:
+            if column != column[:1] * count:  # many bytes are the same in all, such as the virtual address
+                messages[target::step] = column
         return bytes(messages)
 
 
@@ -271,8 +275,8 @@ def _tuple(
 
 def _translation(kind: int, address: _Gap, port: _Gap) -> list[_Part]:
     first = 1 if address.format == "4s" else 4  # CTA_NAT_V4_MINIP, CTA_NAT_V6_MINIP
-    ports = _attribute(3 | NESTED, *_attribute(1, port), *_attribute(2, port))
-    return _attribute(kind | NESTED, *_attribute(first, address), *_attribute(first + 1, address), *ports)
+    ports = _attribute(3 | NESTED, *_attribute(1, port))  # a range without a maximum has one value
+    return _attribute(kind | NESTED, *_attribute(first, address), *ports)
 
 
 def _attribute(kind: int, *parts: _Part) -> list[_Part]:

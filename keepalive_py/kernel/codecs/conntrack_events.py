@@ -13,13 +13,13 @@ from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, lo
 from keepalive_py.kernel.codecs.conntrack import ASSURED, SUBSYSTEM, TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
     DELETE,
+    LABELS,
     PROTOINFO,
     STATUS,
     TUPLE_ORIG,
     TUPLE_REPLY,
     Record,
 )
-from keepalive_py.kernel.codecs.conntrack_times import LABELS
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
@@ -65,16 +65,24 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
 
 def _find_layout(event: bytes) -> Layout | None:
     attributes = locate_attributes(event)
+    if not (record := locate_record(attributes)):
+        return None
+    original, details = attributes[TUPLE_ORIG][0], attributes.get(PROTOINFO, (0, 0))[0]
+    headers = expand((TYPE_OFFSET, 2), (PORT_OFFSET, 4), (original, 2), (details, ATTRIBUTE.size))
+    return Layout([*headers, record[0], record[-1]], record)
+
+
+def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
+    """Return the offsets of the bytes of a Record, or none for a connection without ports."""
     original, length = attributes.get(TUPLE_ORIG, (0, 0))
     reply, reply_length = attributes.get(TUPLE_REPLY, (0, 0))
     if length not in ADDRESS_SIZES or reply_length != length:
-        return None
+        return []
     protocol, client, virtual = _locate_ends(original, ADDRESS_SIZES[length])
     _, server, local = _locate_ends(reply, ADDRESS_SIZES[length])
     details, details_length = attributes.get(PROTOINFO, (0, 0))
     state = details + STATE_OFFSET if details_length > STATE_OFFSET else ZERO_OFFSET
-    headers = expand((TYPE_OFFSET, 2), (PORT_OFFSET, 4), (original, 2), (details, ATTRIBUTE.size))
-    return Layout([*headers, protocol, state], [protocol, *client, *virtual, *local, *server, state])
+    return [protocol, *client, *virtual, *local, *server, state]
 
 
 def _locate_ends(start: int, size: int) -> tuple[int, list[int], list[int]]:

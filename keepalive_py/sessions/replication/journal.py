@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from itertools import repeat
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends
@@ -42,7 +43,7 @@ class Latest(Generic[T]):
             self.rotate()
         known = self.look_up(ends) if time < self._latest else {}
         self._latest = max(self._latest, time)
-        self.young.update(dict.fromkeys(ends, time))
+        self.young.update(zip(ends, repeat(time)))
         self.young.update({each: later for each, later in known.items() if later > time})
 
     def look_up(self, ends: Collection[Ends]) -> dict[Ends, T]:

@@ -10,14 +10,15 @@ import os
 import socket
 import struct
 import time
-from collections.abc import AsyncIterator, Container, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final
 
-from keepalive_py.kernel.codecs import conntrack, conntrack_offsets, conntrack_times, nflog
 from keepalive_py.kernel.codecs import conntrack_changes as changes
+from keepalive_py.kernel.codecs import conntrack_offsets, nflog
 from keepalive_py.kernel.codecs.columns import split
-from keepalive_py.kernel.codecs.conntrack import TCP_STATES
+from keepalive_py.kernel.codecs.conntrack import ACK_SEEN, CLOSE_INIT, TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
     ENDS_RECORDS,
     RECORDS,
@@ -27,6 +28,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
+from keepalive_py.kernel.codecs.conntrack_entries import Row, decode_entries
 from keepalive_py.kernel.codecs.conntrack_events import DELETED, build_filter, decode_events
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_ERROR, Message, outcome
 from keepalive_py.kernel.codecs.nftables import LENGTH
@@ -160,47 +162,42 @@ class ConnectionTable:
     async def read_all(self) -> AsyncIterator[Entries]:
         """Yield the established connections in batches. Other tasks run in between. Raises KernelError."""
         self.timeouts = _read_timeouts()
-        held: dict[Record, Entry] = {}
-        for number, view in enumerate(sessions.entries(), 1):
-            record, left = _decode(view, OPEN_STATES)
-            if record:
-                held[record] = self._describe(view, record, left, self.now())
-            if not number % ENTRY_BATCH_SIZE:
-                if held:
-                    yield held
-                    held = {}
-                await asyncio.sleep(0)
-        yield held
+        entries, asked_at = map(bytes, sessions.entries()), self.now()
+        while len(batch := list(islice(entries, ENTRY_BATCH_SIZE))) == ENTRY_BATCH_SIZE:
+            read_at = self.now()
+            if held := self._describe(decode_entries(batch, OPEN_STATES), asked_at):
+                yield held
+            asked_at = read_at  # the kernel has filled the next datagram already
+            await asyncio.sleep(0)
+        yield self._describe(decode_entries(batch, OPEN_STATES), asked_at)
 
     def find(self, size: int, ends: bytes) -> dict[Record, Entry]:
         """Return the connections to which packets with these ends belong. Raises ValueError, KeyError if the
         ends are malformed."""
-        held, now = {}, self.now()
-        for _, answer in self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size):
-            if answer.type != NLMSG_ERROR:
-                record, left = _decode(view := answer.payload[NETFILTER.size :])
-                if record:
-                    held[record] = self._describe(view, record, left, now)
-        return held
+        answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
+        entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
+        return self._describe(decode_entries(entries, range(256)), self.now())
 
-    def _describe(self, view: memoryview, record: Record, left: int, now: float) -> Entry:
+    def _describe(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
         """A packet sets the timeout anew, so a copy is an entry that still expires when its label says. The
-        copies of earlier releases have no label, and their connections no start."""
-        start, expiry, stamp = conntrack_times.decode(view)
-        state, is_tcp = record[-1], record[0] == Protocol.TCP
-        has_ended = state not in OPEN_STATES and (
-            state in CLOSED_STATES or conntrack.has_server_closed_first(view)
-        )
-        if (expiry and abs(now + left - expiry) < EXPIRY_ERROR) or (
-            state == ESTABLISHED and left <= self.timeouts.copy and not conntrack.has_seen_packets(view)
-        ):
-            return Entry(stamp or UNKNOWN, True, UNKNOWN, has_ended)
-        last_packet = now - self.timeouts.idle_time(record, left) if is_tcp else math.inf
-        if start and (age := time.time() - start) >= 0:  # else the time of day was set back
-            stamp = self.now() - age
-        elif stamp in (0, UNKNOWN):  # any time in its life is later than the last use of its ports
-            stamp = last_packet - 1 if is_tcp else UNKNOWN
-        return Entry(stamp, False, last_packet, has_ended)
+        copies of earlier releases have no label, and their connections no start. `now` must not be later
+        than the reading, or a last packet would seem to follow its end."""
+        held, timeouts, epoch = {}, self.timeouts, self.now() - time.time()
+        earliest, latest = now - EXPIRY_ERROR, self.now() + EXPIRY_ERROR
+        for record, left, client_flags, server_flags, start, expiry, label in rows:
+            state, stamp, is_tcp = record[-1], label or UNKNOWN, record[0] == socket.IPPROTO_TCP
+            has_ended = state in CLOSED_STATES or (state != ESTABLISHED and bool(server_flags & CLOSE_INIT))
+            is_unused = state == ESTABLISHED and not (client_flags | server_flags) & ACK_SEEN
+            if (expiry and earliest < expiry - left < latest) or (is_unused and left <= timeouts.copy):
+                held[record] = Entry(stamp, True, UNKNOWN, has_ended)
+                continue
+            last_packet = now - timeouts.idle_time(record, left) if is_tcp else math.inf
+            if start and not label and epoch + start / 1e9 < latest:  # else the time of day was set back
+                stamp = epoch + start / 1e9
+            elif stamp == UNKNOWN and is_tcp:  # any time in its life is later than the last use of its ports
+                stamp = last_packet - 1
+            held[record] = Entry(stamp, False, last_packet, has_ended)
+        return held
 
     def create(
         self, size: int, records: bytes, stamps: Sequence[float] = ()
@@ -290,14 +287,6 @@ def _read_timeouts() -> Timeouts:
     states = (ESTABLISHED, *CLOSING_STATES)
     tcp = {state: read(f"tcp_timeout_{TCP_STATES[state].lower()}") for state in states}
     return Timeouts(sessions.copy_time(), tcp, read("tcp_timeout_unacknowledged"))
-
-
-def _decode(view: memoryview, states: Container[int] = range(256)) -> tuple[Record, int]:
-    """Return a connection with its timeout. The record is empty unless the connection was established, is
-    translated and has one of these states."""
-    status, timeout, state = conntrack.decode_details(view, 0, len(view))
-    flow = conntrack.decode(view, 0) if status & conntrack.ASSURED and state in states else None
-    return b"" if flow is None else RECORDS[len(flow.client)].pack(*flow, state), timeout
 
 
 def _open_log(group: int, delay: int) -> NetlinkSocket:

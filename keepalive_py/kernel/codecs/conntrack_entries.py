@@ -1,0 +1,73 @@
+"""ctnetlink: many entries of the table at once, with their times. Pure.
+
+Standards: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_tcp.h.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Container, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, locate_attributes
+from keepalive_py.kernel.codecs.conntrack import ASSURED
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    LABEL,
+    LABELS,
+    PROTOINFO,
+    SIZES,
+    STATUS,
+    TIMEOUT,
+    Record,
+)
+from keepalive_py.kernel.codecs.conntrack_events import ZERO_OFFSET, locate_record
+from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
+from keepalive_py.net import Protocol
+
+TIMESTAMP: Final = 20  # ctattr_type
+FLAGS_ORIGINAL, FLAGS_REPLY = 36, 44  # offsets in the PROTOINFO of TCP, after the state and the window scales
+NO_HEADERS: Final = bytes(HEADER.size + NETFILTER.size)
+PROTOCOLS: Final = frozenset(map(int, Protocol))
+DETAILS: Final = struct.Struct("!IIBBQ")  # status, timeout, both flags, start
+
+# A connection; the seconds until it expires; the flags of TCP for the client's and the server's direction;
+# its start in ns since 1970; the values of LABEL. Those that an entry lacks are 0.
+Row = tuple[Record, int, int, int, int, int, float]
+
+
+def decode_entries(entries: Iterable[bytes | memoryview], states: Container[int]) -> Iterator[Row]:
+    """Take the attributes of entries. Yield the connections that were established, are translated and have
+    one of these states, in any order."""
+    for _, rows in decode_groups([NO_HEADERS + each for each in entries], _find_layout):
+        length = len(rows[0]) - DETAILS.size - LABEL.size
+        width = SIZES[length] + 2
+        virtual, server = slice(1 + width, 1 + 2 * width), slice(1 + 3 * width, 1 + 4 * width)
+        for row in rows if rows[0][0] in PROTOCOLS else ():
+            if row[length - 1] in states and row[virtual] != row[server]:
+                status, left, client_flags, server_flags, start = DETAILS.unpack_from(row, length)
+                if status & ASSURED:
+                    expiry, stamp = LABEL.unpack_from(row, -LABEL.size)
+                    yield row[:length], left, client_flags, server_flags, start, expiry, stamp
+
+
+def _find_layout(entry: bytes) -> Layout | None:
+    attributes = locate_attributes(entry)
+    if not (record := locate_record(attributes)):
+        return None
+
+    def locate(kind: int, offset: int, size: int) -> list[int]:
+        """A negative offset counts from the end of the attribute."""
+        start, length = attributes.get(kind, (0, 0))
+        is_there = length >= max(offset, 0) + size
+        return expand((start + offset % length, size)) if is_there else [ZERO_OFFSET] * size
+
+    details = (
+        *locate(STATUS, ATTRIBUTE.size, 4),
+        *locate(TIMEOUT, ATTRIBUTE.size, 4),
+        *locate(PROTOINFO, FLAGS_ORIGINAL, 1),
+        *locate(PROTOINFO, FLAGS_REPLY, 1),
+        *locate(TIMESTAMP, -8, 8),  # padding may precede it, and an entry in the table has no stop time
+        *locate(LABELS, ATTRIBUTE.size, LABEL.size),
+    )
+    headers = expand(*((start, ATTRIBUTE.size) for start, _ in attributes.values()))
+    return Layout([*headers, record[0]], [*record, *details])
