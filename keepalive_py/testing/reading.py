@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.known_blocks import KnownBlocks
-from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.source import Source
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
@@ -52,17 +52,20 @@ def loaded(
 
 
 def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> LoadedConfig:
-    """Raises ConfigError if the daemon would not start, and with `strict` if it would lose something."""
+    """Raises ConfigError if the daemon would not start, and with `strict` for an error that loses something
+    or a missing include. Another loss that `-t` accepts is a warning: tests with such files exist."""
     ready = loaded(options, checkout=checkout)
     why = start_obstacle(options, ready)
-    if why or (strict and ready.losses):
-        shown = [each for each in ready.diagnostics if each.is_loss or (why and each in ready.errors)]
+    refused = [each for each in ready.losses if each.severity is Severity.ERROR or "include" in each.code]
+    if why or (strict and refused):
+        shown = [each for each in ready.diagnostics if each in refused or (why and each in ready.errors)]
         text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
         if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
             text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
         raise ConfigError(text)
     if strict:
         warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
+        warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))
     return ready
 
 

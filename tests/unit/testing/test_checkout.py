@@ -79,6 +79,8 @@ async def test_only_a_loss_is_refused(mock_daemon):
         await mock_daemon(harmless)
     with pytest.raises(ConfigError, match="nat_mask"):
         await mock_daemon(harmless, options=Options(strict=True))
+    with pytest.warns(KitWarning, match="is lost"):
+        await mock_daemon(service().replace("192.0.2.10 80", "group missing"))
     with pytest.raises(ConfigError, match="wieght"):
         await mock_daemon(service(more="@b wieght 3"), config_id="b")
 
