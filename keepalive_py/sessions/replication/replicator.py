@@ -196,14 +196,18 @@ class Replicator:
             ended = self._journal.look_up(opened)  # their starts in the kernel may precede these times
             self._keeper.stamp((ends for ends in ended if ended[ends].latest > before - LINGER_TIME), now)
         if any(events):
-            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2))
+            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2), opened)
         return has_overflowed
 
-    def _report_ends(self, events: Events, end: End) -> None:
+    def _report_ends(self, events: Events, end: End, opened: set[Ends]) -> None:
         reports = [
             Report(self._pending.drop(events.closed), end, is_certain=True, is_own=True),
             Report(self._pending.drop(events.abandoned), end, is_own=True),
         ]
+        # A member has these although they have begun in this batch. If one is open, the end came first.
+        if brief := opened.intersection(chain(*(report.ends for report in reports))):
+            brief.difference_update(extract_server_ends(self._keeper.find_open(brief)))
+            reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
         for timeout, ends in events.expired:
             reports.append(Report(ends, End(end.earliest - timeout, end.latest - timeout), is_own=True))
         if reports := [report for report in reports if report.ends]:
@@ -289,13 +293,18 @@ class Replicator:
         """Send the entries with stamps up to `newest`, and count all. Without `copies_too` copies are only
         compared, since they would renew each other for ever."""
         buddy, count, copy_count = self._sender.buddy, 0, 0
+        lasted = self._table.now() - self.settings.copy_after - 1
         async for held in self._table.read_all():
             ours = select_destinations(held, self._virtual)
             count += len(ours)
             copy_count += sum(held[record].is_copy for record in ours)
-            kept = dict(self._keeper.select_current({r: held[r] for r in ours if held[r].stamp <= newest}))
+            due = {record: held[record] for record in ours if held[record].stamp <= min(newest, lasted)}
+            if newest > lasted:  # a short one may have ended since it was read, and nobody would be told
+                young = [record for record in ours if lasted < held[record].stamp <= newest]
+                due |= self._keeper.find_open(extract_ends(young))
+            kept = dict(self._keeper.select_current(due))
             if not copies_too:
-                self._sender.show({record: kept.pop(record) for record in list(kept) if held[record].is_copy})
+                self._sender.show({record: kept.pop(record) for record in list(kept) if due[record].is_copy})
             self._copy(kept)
             for peer in self._peers:
                 await peer.drain()

@@ -202,6 +202,23 @@ def test_an_end_that_was_never_reported_heals(ends_by):
     simulate(0, history)
 
 
+@pytest.mark.parametrize("delay", [0.01, 0.06, 0.11, 0.16])
+def test_a_short_connection_that_a_comparison_has_copied_is_forgotten(delay):
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        short = RECORDS[4].pack(6, CLIENT, 2001, VIP, 80, owner.local, 2001, bytes((10, 3, 0, 11)), 80, 0)
+        await asyncio.sleep(delay)
+        owner.kernel.open(short[:-1])
+        owner.replicator._compare.set()
+        await asyncio.sleep(0.03)
+        assert len(buddy.kernel.all()) == 2
+        assert owner.kernel.forward(*extract_server_ends([short]), "RST")
+        await asyncio.sleep(LINGER_TIME + 1)
+        assert [entry.translation for entry in buddy.kernel.all()] == [record[:-1]]
+
+    simulate(0, history)
+
+
 def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
