@@ -4,8 +4,9 @@
 
 No two servers have the same lines: each has its own path, or with TCP its own timeout. Both daemons start
 together on one processor, each in a site as in sites.py, and save their health. CPU time and memory (PSS) are
-read when the log has the first success of every server. That round is spread over `--interval`, and no second
-one begins meanwhile. Needs the history of git. Exit status 1: a ratio is above its limit.
+read when the log has the first success of every server, and health was saved. That round is spread over
+`--interval`, and no second one begins meanwhile. Needs the history of git.
+Exit status 1: a ratio is above its limit.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def measure(tools: Path, kind: str, count: int, interval: float) -> list[Figures
         deadline = time.monotonic() + TIMEOUT
         while waiting := [site for site in sites if site not in figures]:
             for site in waiting:
-                if site.checks() < count:
+                if site.checks() < count or not (site.directory / "state/health.json").exists():
                     continue
                 if site.removed():
                     raise SystemExit("healthy servers were removed: the machine is too busy")

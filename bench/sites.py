@@ -168,7 +168,7 @@ class Site:
         file.write_text("\n".join(write(check, pools, interval)).replace("TALLY", str(tally)) + "\n")
         words = ["-nlGC", "-f", file, "-p", self.directory / "pid", "-c", self.directory / "checkers.pid"]
         ours = [sys.executable, "-m", "keepalive_py", "--dataplane", dataplane, "--control", self.control]
-        ours += ["--state-dir", self.directory / "state"] if saves_health else []
+        ours += ["--state-directory", self.directory / "state"] if saves_health else []
         command = {
             "keepalived": ["env", f"LD_PRELOAD={self._tools}/ipvs_standin.so", "keepalived", *words],
             "keepalive-py": [*ours, *words],

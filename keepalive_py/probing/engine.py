@@ -19,7 +19,7 @@ from keepalive_py.probing.icmp_limits import IcmpLimits
 from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
-from keepalive_py.probing.reactor import MAX_EVENTS, Loop, Reactor
+from keepalive_py.probing.reactor import MAX_EVENTS, NO_DEADLINE, Loop, Reactor
 from keepalive_py.probing.ring import Ring
 from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system.log import LogOnce
@@ -63,7 +63,7 @@ class Engine:
     """Runs the checks. The docstring of the package has the contract.
 
     `ring` opens TCP connections; None: epoll does. `ssl_files`: the client certificate of TLS probes without
-    one of their own.
+    one of their own. `after_round` is called when a batch of verdicts has been reported.
     """
 
     def __init__(
@@ -217,12 +217,9 @@ class Engine:
 
     def lag(self) -> float:
         """Return the seconds for which the first check in line has been due."""
-        return max(self.routine_lag(), self.clock() - self._queue.first_due())
-
-    def routine_lag(self) -> float:
-        """Return the lag that comes from a lack of CPU time, not from `Limits`."""
-        due = self.reactor.routine.next()
-        return 0.0 if due is None else max(0.0, self.clock() - due)
+        routine = self.reactor.routine.next()
+        due = min(self._queue.first_due(), NO_DEADLINE if routine is None else routine)
+        return max(0.0, self.clock() - due)
 
     def _set_timer(self) -> None:
         self.reactor.set_timer(at_once=self._queue.can_start())

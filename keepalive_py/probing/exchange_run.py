@@ -71,7 +71,7 @@ class ExchangeRun:
             else:
                 if (verdict := exchange.recognize(reply)) is not None:
                     self._socket = None
-                    sock.close()
+                    self._ring.finished.append(sock)
                     return self._job.scheduler.on_finished(self._job, verdict)
         elif self._kind == socket.SOCK_DGRAM:
             return self._start_over(sock)

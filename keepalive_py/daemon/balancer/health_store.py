@@ -120,7 +120,10 @@ class HealthStore:
             "statistics": self._statistics.as_json(),
         }
         start = f'{FILE.encode(header)[:-1]}, "services": [\n'.encode()
-        content = b"".join((start, b",\n".join(self._encoded.values()), b"\n]}\n"))
+        parts = list(self._encoded.values()) or [b""]
+        parts[0] = start + parts[0]
+        parts[-1] += b"\n]}\n"
+        content = b",\n".join(parts)  # the only copy: it can have 20 MB
         self.writes += await asyncio.to_thread(self.directory.write, FILE.name, content)
 
     async def _encode_dirty(self) -> None:

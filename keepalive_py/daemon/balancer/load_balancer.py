@@ -262,13 +262,12 @@ class LoadBalancer:
         delay, events = report(checker, verdict, ended)
         if (events or checker.failures) and checker.server is not None and checker.server.service is not None:
             if self._batch is None:
-                self._batch = ResultBatch(ended)
+                self._batch = ResultBatch()
             self._batch.add(checker.server.service, events)
         return delay
 
     def _after_round(self) -> None:
-        """While routine checks are behind, the engine's next round follows at once."""
-        if self._batch is not None and self._batch.is_due(self.engine.clock(), self.engine.routine_lag()):
+        if self._batch is not None:
             with log.guard("the results of checks"):
                 self._flush_results()
 

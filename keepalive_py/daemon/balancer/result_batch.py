@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from keepalive_py.health.events import CheckPassed, Event
 from keepalive_py.health.service_state import ServiceState
 
 __all__ = ["ResultBatch"]
 
-# A node that lacks CPU time collects for longer: a batch costs much less than its failures one by one.
-MIN_LAG: Final = 1.0  # seconds
-LAG_SHARE: Final = 0.1
-MAX_AGE: Final = 1.0  # seconds
-MAX_EVENTS: Final = 256
-
 
 class ResultBatch:
     """`changed` are the services whose pool may differ. In `failing` a check has failed and will be retried,
     and in `confirmed` one that started up has passed."""
 
-    def __init__(self, now: float) -> None:
-        self.began = now
+    def __init__(self) -> None:
         self.events: list[Event] = []
         self.changed: dict[ServiceState, None] = {}
         self.failing: set[ServiceState] = set()
@@ -37,9 +29,3 @@ class ResultBatch:
                 self.confirmed.add(service)
             else:
                 self.changed[service] = None
-
-    def is_due(self, now: float, lag: float) -> bool:
-        """`lag`: the seconds by which routine checks are behind."""
-        if lag < MIN_LAG or len(self.events) >= MAX_EVENTS:
-            return True
-        return now - self.began >= min(LAG_SHARE * lag, MAX_AGE)
