@@ -159,9 +159,9 @@ def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, kee
     """Take a connection that is open here too. Return whether it replaces the copy of an earlier use, which
     has other offsets of the SYN proxy."""
     is_newer = stamp > entry.stamp + CLOCK_ERROR
+    if entry.is_copy and (is_newer if keeps else stamp > entry.stamp + STAMP_DELAY > UNKNOWN):
+        return True
     if keeps and entry.is_copy:
-        if is_newer:
-            return True
         changes.prolong[record] = entry.stamp
     elif is_newer:
         changes.restamp[record] = stamp
