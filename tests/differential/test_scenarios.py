@@ -76,7 +76,12 @@ def test_keepalive_py_does_what_keepalived_does(scenario: str, runs: Runs) -> No
 def _compare(scenario: str, both: Both) -> str:
     keepalived_records, our_records = stalls.results(*both)
     differences = compare.differences(scenario, keepalived_records, our_records)
-    return compare.report(differences, [each for each in INTENDED if each.scenario == scenario])
+    intended = [each for each in INTENDED if each.scenario == scenario]
+    report = compare.report(differences, intended)
+    final = (each for each in differences if each.step == len(our_records) and each not in intended)
+    if any(each.aspect in ("table", "exit") for each in final):
+        raise stalls.WrongState(report)
+    return report
 
 
 def test_every_listed_difference_is_of_a_scenario() -> None:

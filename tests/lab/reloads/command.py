@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import warnings
 from pathlib import Path
 
 import pytest
+
+from lab.stalls import WrongState
 
 TESTS = Path(__file__).resolve().parents[2]
 
@@ -21,5 +24,9 @@ def require_laws(*words: str) -> None:
         text=True, timeout=1800, check=False,
     )  # fmt: skip
     print(done.stdout)
+    for line in done.stdout.splitlines():
+        if "REPEATED" in line:
+            warnings.warn(line, stacklevel=1)
     violations = [line for line in done.stdout.splitlines() if line.startswith("    ")]
-    assert done.returncode == 0, "\n".join(["a reload differs from a fresh start:", *violations])
+    if done.returncode:  # it has repeated the trials with a stall itself
+        raise WrongState("\n".join(["a reload differs from a fresh start:", *violations]))

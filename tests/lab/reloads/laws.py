@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 import traceback
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,7 +23,7 @@ from lab.reloads.host import Reading, Walk, take
 from lab.reloads.host_state import Facts, same
 from lab.reloads.watcher import Sighting
 
-# Facts that a busy machine can change. A difference in them counts if each run of the trial has it.
+# Facts that a busy machine can change. A trial that differs only in them is repeated if it has stalled.
 TIMED = re.compile(
     r"`(after the stop: )?(probe|request|retry|returns|departures|withdrawals|priorities|log lines|burst"
     r"|starts slowly|yields|leaves|gratuitous|answers to|preempts|losses|note|mail|webhook"
@@ -36,6 +36,7 @@ LIVE = re.compile(r"nf_conntrack_(tcp_be_liberal|timestamp)")  # replicated conn
 # They look up every packet while the kernel has a connection of ours from before an allow list barred us.
 CUT_OFF = re.compile(r"^nft inet keepalive_py_access\w* (chain|rules) before_(nat|proxy|ipvs)$")
 RUNS = int(os.environ.get("KEEPALIVE_RUNS", "3"))  # 1 shows each difference at once
+MIN_STALL = 0.1  # s
 MIXED = 3  # trials whose hosts take turns, so that those of an expensive one do not run together
 START_GAP = 0.3  # s between the starts of two hosts, which need the most CPU time
 
@@ -54,6 +55,7 @@ class Trial:
     reads: bool = True
     options: tuple[str, ...] = ()  # of the daemon
     readings: dict[int, list[Reading] | str] = field(default_factory=dict)  # by route; or its error
+    runs: int = 1
 
     def walk(self, route: int) -> Walk:
         configurations = tuple(self.configurations[index] for index in self.routes[route])
@@ -78,7 +80,7 @@ class Trial:
         fresh = self.fresh()
         for before, after, reading in self.steps():
             step = f"start with {after}" if before is None else f"{self.way} from {before} to {after}"
-            found = [line for line in reading.log.splitlines() if "internal error" in line]
+            found = [line for line in reading.log.splitlines() if re.search("internal error|Traceback", line)]
             if reading.refusal or not reading.facts["settles"]:
                 found.append(reading.refusal or "the host does not settle")
             elif before in fresh and after in fresh:
@@ -126,28 +128,17 @@ def judge(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
             (trial, route) for trial in trials[first : first + MIXED] for route in range(len(trial.routes))
         ]
         waiting += sorted(routes, key=lambda each: each[1])
-    earlier: dict[str, list[set[str]]] = defaultdict(list)
     for trial in _run(waiting, hosts):
-        runs = earlier[trial.name]
-        found = [
-            text
-            for text in trial.violations()
-            if not TIMED.search(text) or all(_subject(text) in each for each in runs)
-        ]
-        runs.append(set(map(_subject, found)))
-        if found and all(map(TIMED.search, found)) and len(runs) < RUNS:
-            print(
-                f"{trial.name}: REPEATED for {len(found)} differences that depend on time: {found[0][:200]}"
-            )
+        found = list(trial.violations())
+        stall = max((reading.stall for _, _, reading in trial.steps()), default=0)
+        is_timed = found and all(map(TIMED.search, found)) and not any(trial.failures())
+        if is_timed and stall >= MIN_STALL and trial.runs < RUNS:
+            print(f"{trial.name}: REPEATED after a stall of {stall * 1000:.0f} ms: {found[0][:200]}")
+            trial.runs += 1
             trial.readings.clear()
             waiting.extend((trial, route) for route in range(len(trial.routes)))
         else:
             yield trial, found
-
-
-def _subject(violation: str) -> str:
-    """Return the step and the fact, without the values."""
-    return re.sub(r"` (is|was) .*", "", violation)
 
 
 def _run(waiting: deque[tuple[Trial, int]], hosts: int) -> Iterator[Trial]:
