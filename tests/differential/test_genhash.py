@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import re
+import shutil
 import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
-from lab.needs import lacking
 from lab.servers import Answer, Server, self_signed
 
 from keepalive_py.lab.namespace import Namespace
 
-LACKING = lacking("genhash", "openssl")
-pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
+LACKING = [program for program in ("genhash", "openssl") if not shutil.which(program)]
+pytestmark = pytest.mark.skipif(bool(LACKING), reason=f"lacking: {LACKING}")
 
 OURS = [
     sys.executable,

@@ -8,6 +8,7 @@ from lab import firewall
 from lab.access_cases import *  # noqa: F403
 from lab.access_cases import ALLOW, NUMBERS, attempt, checks_every_packet, expect, group, settle
 from lab.chain import VIP, Chain, service
+from lab.daemons import QuickKeepalivePy
 
 from keepalive_py.kernel.codecs.nft_expressions import ACK
 from keepalive_py.lab.waiting import eventually
@@ -15,7 +16,7 @@ from keepalive_py.lab.waiting import eventually
 
 @pytest.fixture
 def chain(tmp_path):
-    built = Chain(tmp_path, "ipvs")
+    built = Chain(tmp_path, "ipvs", QuickKeepalivePy)
     yield built
     built.close()
 

@@ -3,10 +3,11 @@
 import pytest
 from lab.alike_cases import *  # noqa: F403
 from lab.chain import Chain
+from lab.daemons import QuickKeepalivePy
 
 
 @pytest.fixture
 def chain(tmp_path):
-    built = Chain(tmp_path, "ipvs")
+    built = Chain(tmp_path, "ipvs", QuickKeepalivePy)
     yield built
     built.close()

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from lab.chain import PORT, SERVERS, VIP, VIP2, Chain, ask, service
+from lab.daemons import QuickKeepalivePy
 
 from keepalive_py.lab.waiting import equal, eventually
 
@@ -15,7 +16,7 @@ FIREWALL = """table inet firewall { chain input { type filter hook input priorit
 
 @pytest.fixture
 def chain(tmp_path):
-    with contextlib.closing(Chain(tmp_path, "ipvs")) as built:
+    with contextlib.closing(Chain(tmp_path, "ipvs", QuickKeepalivePy)) as built:
         yield built
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from lab import departures
 from lab.chain import CHECK, SERVERS, Chain, ask, service
+from lab.daemons import QuickKeepalivePy
 from lab.departures import WITHIN, by_server, is_reset
 from lab.servers import Server
 from lab.topology import VIP, Topology
@@ -19,7 +20,7 @@ CONNECTIONS, TEMPLATES = "expire_nodest_conn", "expire_quiescent_template"
 
 @pytest.fixture
 def chain(tmp_path):
-    built = Chain(tmp_path, "ipvs")
+    built = Chain(tmp_path, "ipvs", QuickKeepalivePy)
     yield built
     built.close()
 

@@ -73,13 +73,13 @@ class _Answer(asyncio.Protocol, asyncio.DatagramProtocol):
 
 
 class Chain:
-    def __init__(self, directory: Path, dataplane: str) -> None:
+    def __init__(self, directory: Path, dataplane: str, make: type[KeepalivePy] = KeepalivePy) -> None:
         self.hosts = [Host(name) for name in ("client", "front", "node", "back", "server")]
         self.client, self.front, self.node, self.back, self.server = self.hosts
         self._sockets = contextlib.ExitStack()
         self._listeners: dict[str, asyncio.Server] = {}
         self._transports: list[Any] = []
-        self.daemon = KeepalivePy(self.node, directory)
+        self.daemon = make(self.node, directory)
         self.use(dataplane)
         self._wire()
         for name in SERVERS:

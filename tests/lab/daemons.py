@@ -11,7 +11,7 @@ from keepalive_py.lab.daemons import Child, Daemon, KeepalivePy
 from keepalive_py.lab.namespace import Namespace
 from lab.preload import Preload, shared_preload
 
-__all__ = ["Daemon", "Keepalived", "KeepalivePy", "PreloadedKeepalivePy"]
+__all__ = ["Daemon", "Keepalived", "KeepalivePy", "PreloadedKeepalivePy", "QuickKeepalivePy"]
 
 
 class Keepalived(Daemon):
@@ -46,3 +46,7 @@ class PreloadedKeepalivePy(KeepalivePy):
             return self._preload.start(self.command(), network=network, log=log)
         finally:
             os.close(network)
+
+
+# The real program, except in the user-mode kernel, where its imports take five times as long.
+QuickKeepalivePy = PreloadedKeepalivePy if os.environ.get("KEEPALIVE_BOOTED") else KeepalivePy

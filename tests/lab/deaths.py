@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.waiting import equal
+from lab.daemons import QuickKeepalivePy
 from lab.topology import VIP, Topology
 
 PORT, CHECK_PORT = 7000, 7001
@@ -68,7 +68,7 @@ class Pool:
         self.client.ip("route add local 10.1.0.128/25 dev lo")
         self.node.ip(f"addr add {LOCAL[4]}/32 dev eth0", f"addr add {LOCAL[6]}/128 dev eth0 preferred_lft 0")
         options = ("-G", "--dataplane", dataplane, "--state-directory", str(directory / "state"))
-        self.daemon = KeepalivePy(self.node, directory, options=options)
+        self.daemon = QuickKeepalivePy(self.node, directory, options=options)
         self._listeners, self._transports = {}, {host: set() for host in self.hosts}
         for host in self.hosts:
             self.listen(host)

@@ -97,7 +97,9 @@ def serve(requests: socket.socket) -> None:
         pid = os.fork()
         if pid == 0:
             requests.close()
-            run_daemon(json.loads(request), *descriptors)
+            argv = json.loads(request)
+            sys.orig_argv = [sys.executable, *argv]  # what an upgrade executes
+            run_daemon(argv, *descriptors)
         for descriptor in descriptors:
             os.close(descriptor)
         requests.send(str(pid).encode())

@@ -53,7 +53,7 @@ exit "$status"
 """
 MAX_SETTLE_TIME = 15.0  # seconds
 POLL_INTERVAL = 0.2  # seconds
-MAX_PARALLEL = int(os.environ.get("MAX_PARALLEL", "24"))  # runs, which wait most of the time
+MAX_PARALLEL = int(os.environ.get("MAX_PARALLEL", "14"))  # runs; more would only wait for the processor
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""REDIS_CHECK against scripted replies, and its block. tests/kernel/test_redis.py has a real server."""
+"""REDIS_CHECK against scripted replies, and its block. tests/checks/test_redis.py has a real server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""REDIS_CHECK against a real redis-server. It needs no kernel of its own, only Debian's package."""
+"""REDIS_CHECK against a real redis-server."""
 
 from __future__ import annotations
 
