@@ -190,11 +190,11 @@ class CheckerState:
 
     @property
     def up(self) -> bool:
-        return self.state in (CheckState.UP, CheckState.NEW_UP)
+        return self.state in (_UP, _NU)
 
     @property
     def has_run(self) -> bool:
-        return self.state in (CheckState.UP, CheckState.DOWN)
+        return self.state in (_UP, _DN)
 
     def begin_with(self, verdict: Passed | Failed) -> None:
         """Start with a known result, without an event."""

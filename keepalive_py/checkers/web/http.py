@@ -285,7 +285,7 @@ class HttpCheckConfig(NetworkCheckConfig):
             draft.refuse("check-without-url", f"{cls.KIND} has no url", "the check is ignored")
 
     def identity(self) -> tuple[object, ...]:
-        urls = tuple(url.identity() for url in self.urls)
+        urls = tuple(map(Url.identity, self.urls))
         return (*NetworkCheckConfig.identity(self), self.virtualhost, self.sni_name, urls)
 
     def partial_delay(self) -> float:
@@ -316,7 +316,7 @@ class Request:
         host = url.virtualhost or config.virtualhost or host_of(config.target)
         self.url = url
         self.hello = hello
-        headers = ([header.text for header in block.headers] for block in (config, url))
+        headers = [[header.text for header in each] for each in (config.headers, url.headers) if each]
         body = None if url.body is None else url.body.encode()
         self.data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
         self.criteria = _criteria(

@@ -24,6 +24,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 __all__ = ["HealthStore"]
 
 FILE: Final = Format("health.json", 1, marker="version")
+ENCODER: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 MAX_AGE: Final = 900.0  # seconds; older health says little about the servers now
 WRITE_DELAY: Final = 1.0  # seconds from a change to the write
 MAX_DUTY_CYCLE: Final = 0.1  # of the time that writing may take
@@ -132,7 +133,7 @@ class HealthStore:
         services = self._services()
         time_slice, now, wall = TimeSlice(), self._clock(), time.time()
         for service in [service for service in services if service in dirty]:
-            self._encoded[service] = json.dumps(remembered(service, now, wall, self._next_run)).encode()
+            self._encoded[service] = ENCODER.encode(remembered(service, now, wall, self._next_run)).encode()
             if await time_slice.checkpoint():
                 now, wall = self._clock(), time.time()
         if len(self._encoded) != len(services):
