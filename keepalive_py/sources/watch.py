@@ -3,8 +3,9 @@
 The directories of every file, of the targets of symbolic links and of every pattern are watched, so that
 an editor's rename, a swapped link (`..data` of a mounted ConfigMap) and a new file are noticed. An event
 only triggers a comparison: after a quiet period the files are compared with their earlier identity, size,
-time and mode. Other files in the same directory, and changes that were undone, do not count. Without
-events (the kernel has no inotify instance or watch left) the files are polled.
+times and mode. Other files in the same directory do not count. The files
+are also polled, because some changes have no event here: a mount, a write to a bind-mounted file by its
+other name, a write by another client of NFS.
 
 A change counts once no writer has the file open. Where the kernel does not tell that, the events do.
 
@@ -28,6 +29,7 @@ from watchdog.observers.api import BaseObserver, ObservedWatch
 
 from keepalive_py.config.language.source import WILDCARD
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.path_entries import path_entries
 from keepalive_py.sources.writers import has_writer
 
 SETTLE_TIME = 0.5  # seconds without an event before the files are looked at
@@ -35,7 +37,7 @@ MAX_SETTLE_TIME = 5.0  # seconds after which they are looked at although it is n
 WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
 # Seconds after its last write for which a file counts as open if only events say so: utime(2) looks the same.
 MAX_WRITER_PAUSE = 60.0
-POLL = 5.0  # seconds between looks where there are no events
+POLL = 4.0  # seconds between looks without an event
 # Without "opened" and "closed after reading": every program that starts does that in /etc.
 STIRRING: list[type[FileSystemEvent]] = [
     events.DirCreatedEvent,
@@ -52,15 +54,15 @@ STIRRING: list[type[FileSystemEvent]] = [
 ]
 TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 
-Identity = tuple[int, int, int, int, int]
+Identity = tuple[int, int, int, int, int, int]
 Signature = dict[str, Identity | None]
-DELETED: Identity = (0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
+DELETED: Identity = (0, 0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
 
 
 class FileWatch:
     """Calls `changed` in the event loop. `configure` says what to watch; it may be called again.
 
-    `trouble` gets a sentence when something cannot be watched; it is polled then.
+    `trouble` gets a sentence when something cannot be watched; it is only polled then.
     """
 
     def __init__(
@@ -83,7 +85,7 @@ class FileWatch:
         self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}  # which it is
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._poll_timer: asyncio.TimerHandle | None = None
+        self._poll_timer = self._loop.call_later(poll, self._look_now_and_then)
         self._latest = 0.0
         self._written: dict[str, float] = {}  # real paths that were not closed since, with the time
         self._warn_at: float | None = None  # while a writer is waited for
@@ -95,7 +97,7 @@ class FileWatch:
             self._observer.start()
         except (OSError, RuntimeError) as error:  # no inotify instance is left, or no thread
             self._observer = None
-            self._poll_from_now(f"Files cannot be watched: {said(error)}")
+            self._report_no_events(f"Files cannot be watched: {said(error)}")
 
     def configure(self, patterns: Iterable[str], read: int = 0, files: Iterable[str] = ()) -> None:
         """Watch these files and glob(7) patterns. Only changes after the last `mark`, or from now on,
@@ -123,8 +125,7 @@ class FileWatch:
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._poll_timer is not None:
-            self._poll_timer.cancel()
+        self._poll_timer.cancel()
         if self._observer is not None:
             self._observer.stop()
             self._observer.join(5)
@@ -143,18 +144,20 @@ class FileWatch:
                 watch = self._observer.schedule(_ChangeHandler(self._stirred), path, event_filter=STIRRING)
                 self._settle()  # for changes before the watch existed
             except (OSError, RuntimeError) as error:
-                self._poll_from_now(f"Unable to watch {path}: {said(error)}")
+                self._report_no_events(f"Unable to watch {path}: {said(error)}")
             self._watched[path] = there[path], watch
 
-    def _poll_from_now(self, why: str) -> None:
+    def _report_no_events(self, why: str) -> None:
         self._trouble(f"{why}; the configuration is looked at every {self._poll:g} s")
-        if self._poll_timer is None:
-            self._poll_timer = self._loop.call_later(self._poll, self._look_now_and_then)
 
     def _look_now_and_then(self) -> None:
         self._poll_timer = self._loop.call_later(self._poll, self._look_now_and_then)
-        if self._timer is None:  # else it is about to be looked at anyway
-            self._look()
+        if self._timer is None and self._differs(_signature(self._patterns)):
+            self._settle()
+
+    def _differs(self, signature: Signature) -> bool:
+        is_same = all(signature.get(path) == was for path, was in self._seen.items())
+        return not (is_same and signature.keys() <= self._seen.keys())
 
     def _stirred(self, event: FileSystemEvent) -> None:
         """Schedule a comparison, from the thread of watchdog."""
@@ -187,10 +190,7 @@ class FileWatch:
         signature = _signature(self._patterns)
         oldest = self._loop.time() - MAX_WRITER_PAUSE
         self._written = {path: at for path, at in self._written.items() if at > oldest}
-        if (
-            all(signature.get(path) == was for path, was in self._seen.items())
-            and signature.keys() <= self._seen.keys()
-        ):
+        if not self._differs(signature):
             return
         if unfinished := next((path for path in signature if self._is_open(path, signature[path])), None):
             self._wait_for_writer(unfinished)
@@ -245,7 +245,15 @@ def _identity(path: str) -> Identity | None:
         status = os.stat(path)
     except OSError:
         return None
-    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode
+    # Only ctime shows a new owner, or a text of the same size that `cp -p` has written with the same time.
+    return (
+        status.st_dev,
+        status.st_ino,
+        status.st_size,
+        status.st_mtime_ns,
+        status.st_mode,
+        status.st_ctime_ns,
+    )
 
 
 def _changed_since(pattern: str, moment: int) -> Signature:
@@ -295,10 +303,4 @@ def _matching(patterns: Iterable[str]) -> set[str]:
 
 
 def _along(path: Path) -> set[str]:
-    directories = {str(path.parent)}
-    with contextlib.suppress(OSError, RuntimeError):
-        directories.add(str(path.resolve().parent))
-    for part in (path, *path.parents):
-        if part.is_symlink():
-            directories.add(str(part.parent))
-    return directories
+    return {str(path.parent), *(directory for directory, _ in path_entries(str(path)))}

@@ -1,4 +1,7 @@
-"""inotify(7) through ctypes, since the standard library does not have it."""
+"""inotify(7) through ctypes, since the standard library does not have it.
+
+watchdog would cost the VRRP process threads and memory, and delay a renamed file (bench/watchers.py).
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,8 @@ DELETE_SELF: Final = 0x00000400
 MOVE_SELF: Final = 0x00000800
 OVERFLOW: Final = 0x00004000
 IGNORED: Final = 0x00008000
-ONLYDIR: Final = 0x01000000
 
-CHANGES: Final = CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE | DELETE_SELF | MOVE_SELF | ONLYDIR
+CHANGES: Final = CLOSE_WRITE | MOVED_FROM | MOVED_TO | CREATE | DELETE | DELETE_SELF | MOVE_SELF
 GONE: Final = DELETE_SELF | MOVE_SELF | IGNORED
 HEADER: Final = struct.Struct("=iIII")  # watch, mask, cookie, length of the name
 READ_SIZE: Final = 65536  # bytes
@@ -47,7 +49,7 @@ class Inotify:
         return self._fd
 
     def add(self, directory: str) -> int:
-        """Watch a directory, and return the number of the watch. A directory has only one."""
+        """Watch a directory or a file, and return the number of the watch. Each has only one."""
         return _checked(_libc.inotify_add_watch(self._fd, os.fsencode(directory), CHANGES))
 
     def remove(self, watch: int) -> None:

@@ -10,10 +10,10 @@ from typing import Any, Final, Protocol
 from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading, value_of
 from keepalive_py.config.blocks.track_file import TrackFile
 from keepalive_py.problem import Problem
+from keepalive_py.sources.path_entries import DirectoryEntry, path_entries
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.system.conditions import Condition
 from keepalive_py.track_file.inotify import GONE, OVERFLOW, Inotify, InotifyEvent
-from keepalive_py.track_file.path_entries import DirectoryEntry, path_entries
 
 __all__ = ["Loop", "Report", "OnError", "Watch"]
 
@@ -44,13 +44,15 @@ class WatchedFile:
     """A track_file. `value` is None until it was read; `entries` are the directory entries that its path
     depends on."""
 
-    __slots__ = ("entries", "file", "not_created", "value")
+    __slots__ = ("entries", "file", "mounted", "not_created", "value")
 
     def __init__(self, file: TrackFile) -> None:
         self.file = file
         self.not_created = ""  # why `init_file` has failed
         self.value: int | None = None
         self.entries: frozenset[DirectoryEntry] = frozenset()
+        # A file that is a mount point needs a watch of its own: its directory gets no events for it.
+        self.mounted: frozenset[DirectoryEntry] = frozenset()
 
 
 class Watch:
@@ -116,7 +118,9 @@ class Watch:
     def _add(self, name: str, file: TrackFile) -> WatchedFile:
         self._files[name] = watched = WatchedFile(file)
         self._polled.discard(name)
-        kind = _file_system(file.path, self._mounts)
+        kind, is_mounted = _file_system(file.path, self._mounts)
+        if is_mounted:
+            watched.mounted = frozenset({(os.path.realpath(file.path), "")})
         if kind in PSEUDO_FILE_SYSTEMS:
             self._poll(name, f"{file.path} is on {kind}, which reports no changes")
         return watched
@@ -124,7 +128,7 @@ class Watch:
     def _update(self, name: str, watched: WatchedFile) -> None:
         """Resolve the path, watch its directories, and read the file."""
         for _ in range(MAX_LOOKUPS):
-            entries = path_entries(watched.file.path)
+            entries = path_entries(watched.file.path) | watched.mounted
             if entries == watched.entries:
                 break
             watched.entries = entries
@@ -278,13 +282,16 @@ def _read_start(path: str) -> bytes:
         os.close(fd)
 
 
-def _file_system(path: str, mounts: str) -> str:
-    """Return the type of the file system of a path, or "" if it is unknown. See mountinfo in proc(5)."""
+def _file_system(path: str, mounts: str) -> tuple[str, bool]:
+    """Return the type of the file system of a path, or "" if it is unknown, and whether the path is a mount
+    point. See mountinfo in proc(5)."""
     try:
         device = os.stat(path).st_dev
         with open(mounts, encoding="utf-8", errors="replace") as stream:
             lines = [line.split() for line in stream]
     except OSError:
-        return ""
+        return "", False
     number = f"{os.major(device)}:{os.minor(device)}"
-    return next((words[words.index("-") + 1] for words in lines if words[2] == number), "")
+    kind = next((words[words.index("-") + 1] for words in lines if words[2] == number), "")
+    point = os.path.realpath(path).replace(" ", "\\040")
+    return kind, any(words[4] == point for words in lines)

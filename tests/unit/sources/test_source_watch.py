@@ -292,3 +292,33 @@ async def test_a_change_waits_for_its_writer(watched, file, monkeypatch, has_lea
     await watched.change()
     file.chmod(0o700)
     await watched.change()
+
+
+async def test_a_write_without_an_event_in_the_directory_is_told(watched: Watched, file: Path) -> None:
+    """A hard link stands for a bind mount. Size and time stay, as with `cp -p` from a store of images."""
+    outside = file.parent / "far/away/name"
+    outside.parent.mkdir(parents=True)
+    outside.hardlink_to(file)
+    watched.watch.configure([str(file)])
+    await watched.nothing(file)
+
+    before = file.stat()
+    outside.write_text("x" * before.st_size)
+    os.utime(outside, ns=(before.st_atime_ns, before.st_mtime_ns))
+    await watched.change()
+
+
+async def test_a_link_behind_a_link_needs_no_poll(tmp_path: Path, file: Path) -> None:
+    first, middle, heard = tmp_path / "a/b/conf", tmp_path / "c/d/conf", asyncio.Event()
+    for link, target in ((first, middle), (middle, file)):
+        link.parent.mkdir(parents=True)
+        link.symlink_to(target)
+    watch = FileWatch(heard.set, pytest.fail, quiet=QUIET, poll=3600)
+    try:
+        watch.configure([str(first)])
+        for change in (lambda: file.write_text("other"), middle.unlink):
+            heard.clear()
+            change()
+            await asyncio.wait_for(heard.wait(), LONG)
+    finally:
+        watch.close()

@@ -343,3 +343,17 @@ def test_a_thousand_files_cost_one_descriptor(desk: Desk, tmp_path: Path) -> Non
     (tmp_path / "500").write_text("1\n")
     desk.values.clear()
     assert desk.news() == [1]
+
+
+def test_a_mounted_file_is_watched_itself(load: Path) -> None:
+    """A hard link in another directory stands for the source of the mount."""
+    mounts, outside = load.with_name("mounts"), load.parent / "away/name"
+    mounts.write_text(f"9 1 0:0 /away/name {load} rw - ext4 /dev/a rw\n")
+    load.write_text("1")
+    outside.parent.mkdir()
+    outside.hardlink_to(load)
+    desk = Desk(str(mounts))
+    desk.follow(load)
+    outside.write_text("2")
+    assert desk.news() == [1, 2]
+    desk.watch.close()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.track_file.path_entries import path_entries
+from keepalive_py.sources.path_entries import path_entries
 
 
 @pytest.fixture
