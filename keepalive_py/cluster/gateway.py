@@ -13,6 +13,7 @@ from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
 from keepalive_py.sources.files import content_of
+from keepalive_py.sources.secret_files import read_secret
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.late_imports import load
@@ -25,6 +26,7 @@ __all__ = ["EtcdError", "EtcdFull", "Gateway", "Json", "explain"]
 REQUEST_TIMEOUT: Final = 2.0  # seconds for one member; without a leader it would answer after 7 s
 UNAUTHORIZED: Final = 401
 OLD_TOKEN: Final = "revision of auth store is old"  # of a JWT, after any change of users or roles
+WRONG_PASSWORD: Final = "authentication failed"
 NO_SPACE: Final = "database space exceeded"
 # The member ends a watch when it has no leader, instead of keeping it silent.
 STREAM_HEADERS: Final = {"Grpc-Metadata-hasleader": "true"}
@@ -38,7 +40,7 @@ REFUSALS: Final = {
         "etcd has no authentication, but this node has a `user`",
         "run `etcdctl auth enable`, or remove `user` from the block `cluster`",
     ),
-    "authentication failed": ("etcd refuses the password", "correct `user` or `password_file`"),
+    WRONG_PASSWORD: ("etcd refuses the password", "correct `user` or `password_file`"),
     "user name is empty": ("etcd wants a user", "add `user` and `password_file` to the block `cluster`"),
     "permission denied": ("etcd denies this user the keys", "grant its role the prefix of the cluster"),
 }
@@ -72,6 +74,7 @@ class Gateway:
         self._session: ClientSession | None = None
         self._certificates: list[bytes] = []  # the content of the files that the session has read
         self._token = ""
+        self._remarks = {""}  # about the password file, which were logged
         self._renewal = Condition()
 
     def add_endpoints(self, urls: Iterable[str]) -> None:
@@ -149,8 +152,23 @@ class Gateway:
             return await _reply_of(response)
 
     async def _authenticate(self, session: ClientSession, endpoint: str) -> None:
-        password = await asyncio.to_thread(content_of, self._block.password_file)
-        body = {"name": self._block.user, "password": password.decode().rstrip("\n")}
+        file = await asyncio.to_thread(read_secret, self._block.password_file, must_be_private=False)
+        for remark in sorted({file.exposure, file.blanks} - self._remarks):
+            self._remarks.add(remark)
+            log.event(f"Cluster: {remark}")
+        # A user that was added with `$(cat FILE)` has the CR or the byte order mark in its password.
+        passwords = dict.fromkeys((file.secret.text, file.content.decode(errors="replace").rstrip("\n")))
+        for password in passwords:
+            try:
+                return await self._log_in(session, endpoint, password)
+            except EtcdError as error:
+                if WRONG_PASSWORD not in str(error):
+                    raise
+                refused = str(error)
+        raise EtcdError("; ".join(filter(None, (refused, file.blanks))))
+
+    async def _log_in(self, session: ClientSession, endpoint: str, password: str) -> None:
+        body = {"name": self._block.user, "password": password}
         async with session.post(f"{endpoint}/v3/auth/authenticate", json=body) as response:
             self._token = str((await _reply_of(response))["token"])
 

@@ -18,12 +18,11 @@ from keepalive_py.config.language.source import MAX_FILE_BYTES
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.config.secret import Secret
-from keepalive_py.control.http.tokens import BadTokens, open_private
 from keepalive_py.dataclasses import replace
 from keepalive_py.notify.script_check import map_values, replace_fields
 from keepalive_py.notify.security import ScriptPolicy, account, daemon_account, is_safe, missing_account
 from keepalive_py.python_checks.libraries import find_missing
+from keepalive_py.sources.secret_files import SecretFile, read_secret
 
 __all__ = ["read_option", "vet"]
 
@@ -52,18 +51,20 @@ def vet(loaded: Loaded) -> Loaded:
     )
 
 
-def read_option(option: Option) -> Option:
-    """Return the option with the content of its file, without the last line end. Raises CannotRun."""
+def _read_file(path: str) -> SecretFile:
+    """Raises CannotRun."""
     try:
-        with open_private(str(option.value)) as stream:
-            content = stream.read(MAX_OPTION_BYTES + 1)
-    except (OSError, ValueError) as error:
-        raise CannotRun(f"{option.value}: {getattr(error, 'strerror', error)}") from None
-    except BadTokens as error:
-        raise CannotRun(str(error)) from None
-    if not content.strip() or len(content) > MAX_OPTION_BYTES:
-        raise CannotRun(f"{option.value} must have 1 to {MAX_OPTION_BYTES} bytes")
-    return Option(option.name, Secret(content.rstrip(b"\r\n").decode("utf-8", "surrogateescape")))
+        file = read_secret(path, MAX_OPTION_BYTES)
+    except OSError as error:
+        raise CannotRun(f"{path}: {error.strerror}") from None
+    if not file.secret.text.strip():
+        raise CannotRun(f"{path} must have 1 to {MAX_OPTION_BYTES} bytes")
+    return file
+
+
+def read_option(option: Option) -> Option:
+    """Return the option with the secret in its file. Raises CannotRun."""
+    return Option(option.name, _read_file(str(option.value)).secret)
 
 
 class _Vetting:
@@ -76,7 +77,7 @@ class _Vetting:
         self._find_missing = cache(find_missing)
         self._find_mistake = cache(_find_mistake)
         self._is_safe = cache(is_safe)
-        self._read_option = cache(read_option)
+        self._read_file = cache(_read_file)
         self._find_account = cache(self._look_up_account)
 
     def real_server(self, rs: RealServer) -> RealServer:
@@ -95,11 +96,17 @@ class _Vetting:
                 self._check_code(check, function.file, runs_as)
             elif command := self._find_missing(check.EXTRA):
                 raise CannotRun(f"the extra `{check.EXTRA}` is missing; install it with: {command}")
-            from_files = tuple(map(self._read_option, check.option_files()))
+            from_files = tuple(self._read_option(check, option) for option in check.option_files())
         except CannotRun as error:
             self._report(check, Severity.ERROR, "check-cannot-run", f"{check.KIND} cannot run: {error}")
             return replace(check, obstacle=str(error))
         return replace(check, runs_as=runs_as, from_files=from_files)
+
+    def _read_option(self, check: CalledCheck, option: Option) -> Option:
+        file = self._read_file(str(option.value))
+        for warning in file.warnings(check.where):
+            self.diagnostics.setdefault(warning.summary, warning)
+        return Option(option.name, file.secret)
 
     def _look_up_account(self, written: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
         """Our own functions read what servers send, so they are root only on request."""

@@ -9,17 +9,14 @@ A token is written as it is, or as its SHA-256. A file that other users can read
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import hmac
-import os
-import stat
-from collections.abc import Iterator
-from typing import BinaryIO, Final
+from typing import Final
 
 from keepalive_py.config.language.characters import clean_text, misleading_characters
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.sources.secret_files import read_secret
 
 MIN_TOKEN_LENGTH: Final = 20  # characters
 DIGEST_PREFIX: Final = "sha256:"
@@ -62,11 +59,7 @@ def digest_of(token: str) -> bytes:
 def read_tokens(path: str) -> Tokens:
     """Raises BadTokens."""
     try:
-        with open_private(path) as stream:
-            content = stream.read(MAX_FILE_BYTES + 1)
-        if len(content) > MAX_FILE_BYTES:
-            raise BadTokens(f"{path}: larger than {MAX_FILE_BYTES >> 20} MB")
-        text = clean_text(content)
+        text = clean_text(read_secret(path, MAX_FILE_BYTES).content)
     except OSError as error:
         raise BadTokens(f"{path}: {error.strerror}") from None
     except UnicodeDecodeError:
@@ -76,30 +69,6 @@ def read_tokens(path: str) -> Tokens:
     if len(tokens) > MAX_TOKENS:
         raise BadTokens(f"{path}: {len(tokens)} tokens, the limit is {MAX_TOKENS}")
     return Tokens(tokens)
-
-
-@contextlib.contextmanager
-def open_private(path: str) -> Iterator[BinaryIO]:
-    """Open a regular file that only root or this user can access. Raises OSError, BadTokens."""
-
-    def open_nonblocking(path: str, _flags: int) -> int:
-        """Do not wait for a writer if it is a FIFO."""
-        return os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-
-    with open(path, "rb", opener=open_nonblocking) as stream:
-        check_private(path, os.fstat(stream.fileno()))
-        yield stream
-
-
-def check_private(path: str, status: os.stat_result) -> None:
-    if not stat.S_ISREG(status.st_mode):
-        raise BadTokens(f"{path}: not a regular file")
-    if status.st_uid not in (0, os.geteuid()):
-        raise BadTokens(f"{path}: owned by another user")
-    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        raise BadTokens(
-            f"{path}: other users may access it (mode {status.st_mode & 0o777:o}); run chmod 600 on it"
-        )
 
 
 def parse_token(path: str, number: int, words: list[str]) -> Token:

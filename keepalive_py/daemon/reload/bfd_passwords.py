@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from keepalive_py.config.blocks.bfd_instance import BfdInstance, BfdKey, find_password_mistake
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.preprocess.includes import escaped
-from keepalive_py.config.secret import Secret
-from keepalive_py.control.http.tokens import BadTokens, open_private
 from keepalive_py.dataclasses import replace
+from keepalive_py.errors import ConfigError
+from keepalive_py.sources.secret_files import read_secret
 
 __all__ = ["read_bfd_passwords"]
-
-MAX_FILE_SIZE: Final = 4096  # bytes
 
 
 def read_bfd_passwords(loaded: Loaded) -> Loaded:
@@ -27,8 +23,8 @@ def read_bfd_passwords(loaded: Loaded) -> Loaded:
     errors: list[Diagnostic] = []
     for name, instance in config.bfd_instances.items():
         try:
-            keys = tuple(_read_key(instance, key) for key in instance.keys)
-        except BadTokens as error:
+            keys = tuple(_read_key(instance, key, errors) for key in instance.keys)
+        except ConfigError as error:
             errors.append(_make_error(instance, str(error)))
         else:
             instances[name] = replace(instance, keys=keys)
@@ -41,21 +37,20 @@ def read_bfd_passwords(loaded: Loaded) -> Loaded:
     )
 
 
-def _read_key(instance: BfdInstance, key: BfdKey) -> BfdKey:
-    """Raises BadTokens."""
+def _read_key(instance: BfdInstance, key: BfdKey, diagnostics: list[Diagnostic]) -> BfdKey:
+    """Raises ConfigError."""
     if not key.file:
         return key
     try:
-        with open_private(key.file) as stream:
-            content = stream.read(MAX_FILE_SIZE)
+        file = read_secret(key.file)
     except OSError as error:
-        raise BadTokens(f"{key.file}: {error.strerror}") from None
-    secret = Secret(content.rstrip(b"\r\n").decode("utf-8", "surrogateescape"))
+        raise ConfigError(f"{key.file}: {error.strerror}") from None
+    diagnostics += file.warnings(instance.where)
     assert instance.authentication is not None  # BfdInstance.on_finish refuses passwords without it
-    mistake = find_password_mistake(instance.authentication, secret)
+    mistake = find_password_mistake(instance.authentication, file.secret)
     if mistake:
-        raise BadTokens(f"{key.file}: the password {mistake}")
-    return replace(key, secret=secret)
+        raise ConfigError(f"{key.file}: the password {mistake}")
+    return replace(key, secret=file.secret)
 
 
 def _make_error(instance: BfdInstance, text: str) -> Diagnostic:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import stat
 from collections.abc import Iterator
-from typing import Final
 
 from keepalive_py.config.blocks.vrrp.authentication import (
     NO_ACTIVE_KEY,
@@ -18,10 +15,9 @@ from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Seve
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
+from keepalive_py.sources.secret_files import SecretFile, read_secret
 
 __all__ = ["read_hmac_keys"]
-
-MAX_FILE_SIZE: Final = 4096  # bytes
 
 
 def read_hmac_keys(loaded: Loaded) -> Loaded:
@@ -65,20 +61,28 @@ class _Reader:
                 yield key
                 continue
             try:
-                with open(key.file, "rb") as stream:
-                    mode = os.fstat(stream.fileno()).st_mode
-                    content = stream.read(MAX_FILE_SIZE)
+                file = read_secret(key.file, must_be_private=False)
             except OSError as error:
                 self._report(instance, f"cannot read the key file {key.file}: {error.strerror}")
                 continue
-            if mode & (stat.S_IRWXG | stat.S_IRWXO):
-                text = f"other users may access {key.file}: run chmod 600 on it"
-                self._report(instance, text, Severity.WARNING, ExitClass.SECURITY)
-            secret = Secret(content.rstrip(b"\r\n").decode("utf-8", "surrogateescape"))
+            if file.exposure:
+                self._report(instance, file.exposure, Severity.WARNING, ExitClass.SECURITY)
+            self.diagnostics += file.warnings(instance.where)
+            secret = self._key_in(file, instance)
             if mistake := find_key_mistake(secret):
                 self._report(instance, f"the key in {key.file} {mistake}")
             else:
                 yield replace(key, secret=secret)
+
+    def _key_in(self, file: SecretFile, instance: VrrpInstance) -> Secret:
+        """Keep a byte order mark where keepalived takes it for a part of the key: a peer with the same file
+        would refuse our adverts, and both would be master."""
+        whole = Secret(file.content.rstrip(b"\r\n").decode("utf-8", "surrogateescape"))
+        if whole == file.secret or find_key_mistake(whole):
+            return file.secret
+        text = f"the byte order mark of {file.path} is a part of the key, as in keepalived"
+        self._report(instance, text, Severity.WARNING, ExitClass.OK)
+        return whole
 
     def _report(
         self, instance: VrrpInstance, text: str, severity: Severity = Severity.ERROR,
