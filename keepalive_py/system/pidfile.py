@@ -15,6 +15,7 @@ import fcntl
 import os
 import struct
 
+from keepalive_py.sources.files import content_of
 from keepalive_py.system.atomic_write import open_for_writing
 
 # struct flock on 64-bit Linux: type, whence, start, length, pid (fcntl(2)).
@@ -36,6 +37,7 @@ class PidFile:
     def __init__(self, path: str) -> None:
         """Lock `path`, and create it and its directory if missing. Raises AlreadyRunning, OSError."""
         self.path = path
+        self.pid: int | None = None
         self.lock_path = f"{path}.lock"
         os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
         self.lock = lock(self.lock_path)
@@ -47,14 +49,27 @@ class PidFile:
 
     def write(self, pid: int) -> None:
         """Write the pid. A reader never finds an empty file, also when the same pid is written again."""
+        self.pid = pid
         text = f"{pid}\n".encode()
         os.pwrite(self.descriptor, text, 0)
         os.ftruncate(self.descriptor, len(text))
 
     def remove(self) -> None:
-        """Remove both files, then unlock."""
-        remove(self.path, self.descriptor)
+        """Remove both files, then unlock. keepalived 2.2.7 writes to a pid file in spite of its lock."""
+        if names_another(self.path, self.pid):
+            os.close(self.descriptor)
+        else:
+            remove(self.path, self.descriptor)
         remove(self.lock_path, self.lock)
+
+
+def names_another(path: str, pid: int | None) -> bool:
+    """Tell whether a pid file is that of a living process other than `pid` and the caller."""
+    try:
+        named = int(content_of(path, 64))
+    except (OSError, ValueError):
+        return False
+    return named not in (pid, os.getpid()) and os.path.exists(f"/proc/{named}")
 
 
 def lock(path: str) -> int:

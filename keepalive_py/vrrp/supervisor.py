@@ -17,6 +17,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import identity, log, succession
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.conditions import Condition, unwritten
+from keepalive_py.system.pidfile import names_another
 from keepalive_py.system.stored import Json
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.event_loop import open_alarm
@@ -52,6 +53,7 @@ class Supervisor:
         self._greeting = greeting
         self._on_tick = on_tick
         self._pid_file = pid_file
+        self._written_pid: int | None = None
         self._pid_condition = Condition()
         self._predecessor = succession.find(TITLE)
         self._handled = self._silent_ticks = 0
@@ -127,6 +129,7 @@ class Supervisor:
 
     def _write_pid(self) -> None:
         if self._pid_file:
+            self._written_pid = self.process.pid
             write = partial(write_atomic, self._pid_file, f"{self.process.pid}\n".encode(), mode=0o644)
             self._pid_condition.do(write, unwritten(self._pid_file), f"Cannot write {self._pid_file}")
 
@@ -225,6 +228,6 @@ class Supervisor:
             if not await self._send_last(messages.Stop()):
                 log.event("The VRRP process did not stop in time: virtual addresses may remain")
         await self.process.stop()
-        if self._pid_file:
+        if self._pid_file and not names_another(self._pid_file, self._written_pid):
             with contextlib.suppress(OSError):
                 os.unlink(self._pid_file)

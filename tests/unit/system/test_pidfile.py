@@ -156,3 +156,12 @@ def test_a_kernel_without_locks_of_descriptors_is_enough(
     with pytest.raises(AlreadyRunning):
         PidFile(pid_file.path)
     pid_file.remove()
+
+
+def test_a_file_that_names_another_process_stays(tmp_path):
+    path = tmp_path / "vrrp.pid"
+    held = PidFile(str(path))
+    held.write(os.getpid())
+    path.write_text(f"{os.getppid()}\n")
+    held.remove()
+    assert list(tmp_path.iterdir()) == [path]
