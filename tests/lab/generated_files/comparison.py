@@ -8,8 +8,10 @@ import shutil
 import time
 from pathlib import Path
 
+from keepalive_py.lab.live_time import LiveClock
 from lab.generated_files.files import File
 from lab.generated_files.node import Node
+from lab.generated_files.values import BROKEN_SCRIPTS
 from lab.reloads.network import enter_own_namespaces, mount, run
 
 TICK = 0.25  # s
@@ -27,6 +29,7 @@ ONLY_KEEPALIVED = (
     r"|.*: protocol \d+ on eth\d from "  # the kernel's own frames from a VMAC
 )
 ONLY_HERE = r".*: own address |eth\d up: gratuitous "
+ON_THE_WAY = re.compile(r"[^:\n]*: (FIFO|script|gratuitous|resignation) ")
 BOTH = r"stop: sysctl "
 
 
@@ -35,8 +38,10 @@ def is_intended(step: str, key: str, in_theirs: bool, in_ours: bool) -> bool:
     return bool(re.match(pattern, f"{step}: {key}"))
 
 
-def differences(file: File, keep: Path | None = None) -> list[str]:
-    """Return those of the first step that has any. Call it in a process of its own, without threads."""
+def differences(file: File, keep: Path | None = None) -> tuple[list[str], float]:
+    """Return those of the first step that has any, and the seconds of its longest stall.
+
+    Call it in a process of its own, without threads."""
     os.setsid()  # the scheduler may share the processors among sessions first
     enter_own_namespaces()
     for directory in ("/run", "/var/lib"):
@@ -46,23 +51,59 @@ def differences(file: File, keep: Path | None = None) -> list[str]:
     Path("/run/bin/note").chmod(0o755)
     Path("/proc/sys/net/ipv6/conf/default/disable_ipv6").write_text("1")
     run(f"ip netns attach node {os.getpid()}")
+    for name, (text, mode) in BROKEN_SCRIPTS.items():
+        Path("/run/bin", name).write_text(text)
+        Path("/run/bin", name).chmod(mode)
     nodes = Node("theirs", file.text), Node("ours", file.text)
     for step in file.steps:
-        for node in nodes:
+        is_election = step.startswith("elect")
+        for node in () if is_election else nodes:
             node.take(step)
-        if found := _lasting_differences(nodes, step):
-            for node in nodes if keep else ():
+        with LiveClock() as clock:  # its thread begins after the fork of the start
+            found = (
+                _elect(nodes, file, int(step.split()[1]))
+                if is_election
+                else _lasting_differences(nodes, step)
+            )
+        if "Traceback" in (nodes[1].home / "log").read_text(errors="replace"):
+            found.append("the log has a traceback")
+        if found:
+            for log in Path("/run").glob("*/log") if keep else ():
                 keep.mkdir(parents=True, exist_ok=True)
-                shutil.copy(node.home / "log", keep / f"{node.name}.log")
+                shutil.copy(log, keep / f"{log.parent.name}.log")
                 (keep / "keepalived.conf").write_text(file.text)
             for node in nodes:  # a user-mode kernel panics if a process is killed while it forks
                 node.take("stop")
             _settle(nodes, "stop", time.monotonic())
-            return [f"{step}: {each}" for each in found]
-    return []
+            return [f"{step}: {each}" for each in found], max((b - a for a, b in clock.stalls), default=0)
+    return [], 0
 
 
-def _wait(nodes: tuple[Node, Node], seconds: float) -> None:
+def may_repeat(found: list[str], stall: float) -> bool:
+    """Tell whether a stall can explain all differences: it changes the way to a state, but not the state."""
+    return stall > 0 and all(map(ON_THE_WAY.match, found))
+
+
+def _elect(nodes: tuple[Node, Node], file: File, priority: int) -> list[str]:
+    """Give each node a keepalived as its peer. Both pairs must end with the same roles."""
+    hosts = [(node, node.start_peer(file.text, priority)) for node in nodes]
+    end, before = time.monotonic() + 2 * TAKEOVER + TIMEOUT, None
+    while True:
+        _wait((*hosts[0], *hosts[1]), TAKEOVER)
+        theirs, ours = (
+            {name: [each.states.get(name) == "MASTER" for each in pair] for name in nodes[0].states}
+            for pair in hosts
+        )
+        if not all(peer.is_running for _, peer in hosts):
+            return ["the peer has ended"]
+        if theirs == ours == before:
+            return []
+        if time.monotonic() > end:
+            return [f"node and peer are master: keepalived {theirs}, here {ours}"] * (theirs != ours)
+        before = ours
+
+
+def _wait(nodes: tuple[Node, ...], seconds: float) -> None:
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         time.sleep(TICK)

@@ -10,6 +10,7 @@ import random
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import repeat
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import language
@@ -17,6 +18,7 @@ from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Choice, Flag, Integer, Interface, Seconds, Switch
 from lab.generated_files.values import (
+    BROKEN_SCRIPTS,
     DIFFERENT_IN_OLD,
     DIFFERENT_ON_PURPOSE,
     LEFT_OUT,
@@ -27,7 +29,7 @@ from lab.generated_files.values import (
 
 TOP = language(REGISTRY).top
 OMITTED = re.compile("|".join(LEFT_OUT.values()))
-LVS_EVERY = 40  # of so many seeds, one has virtual servers
+LVS_EVERY = 5  # of so many seeds, one has virtual servers
 OF_LVS = re.compile(r"lvs_|checker|rs_init")
 # `Writer` puts these in their places, because they refer to each other or decide the family.
 PLACED = {
@@ -37,7 +39,11 @@ PLACED = {
     "virtual_server_group", "ip_family", "real_server", "TCP_CHECK", "MISC_CHECK", "misc_path", "FILE_CHECK",
 }  # fmt: skip
 TEST = '"/usr/bin/test -e HOME/good"'
-COMMENTS = (" # note", " ! note", "#note", " more")
+COMMENTS = (" # note", " ! note", "#note", "!note")
+RANGES = ("/24", "/32", "-5")
+ADDRESS = re.compile(r"\d+(\.\d+){3}|[0-9a-f:]*::[0-9a-f:]+")
+READABLE = re.compile(r'(?!.*brd.*255[^ "])"?[0-9a-f.:]+([/" #!]|$)')
+NUMBER = re.compile(r"-?[\d.]+|.*/\d+")
 TAILS = (";", ";", "s", ",")
 
 
@@ -104,14 +110,35 @@ class Writer:
         value = value.replace("#", str(self.number))
         name = self.choose((name, name, *keyword.aliases))
         if "{" in value:
-            return f"{name} " + re.sub(r" \| |(?<=\{) | (?=\})", "\n", value)
-        if self.slips() and re.fullmatch(r"[-\w.]+", value):
-            # With a tail, keepalived reads microseconds, ends for lack of the interface, or checks nothing.
-            is_touchy = isinstance(keyword.kind, Seconds | Interface) and name != "advert_int"
-            is_touchy |= name == "connect_ip"
-            tails = COMMENTS if is_touchy else COMMENTS + TAILS
-            value = self.choose((f'"{value}"', *(value + tail for tail in tails)))
-        return f"{name} {value}".strip()
+            lines = re.split(r" \| |(?<=\{) | (?=\})", value)
+            if name == "virtual_ipaddress":  # keepalived ends if no address is left
+                lines[1] = next(each for each in map(self.sloppy, repeat(lines[1])) if READABLE.match(each))
+                return f"{name} " + "\n".join([*lines[:2], *map(self.sloppy, lines[2:])])
+            is_time = name in ("garp_group", "interface_up_down_delays", "linkbeat_interfaces")
+            return f"{name} " + "\n".join(self.sloppy(each, is_touchy=is_time) for each in lines)
+        # With a tail, keepalived reads microseconds, ends for lack of the interface, or checks nothing.
+        is_touchy = isinstance(keyword.kind, Seconds | Interface) and name != "advert_int"
+        return f"{name} {self.sloppy(value, is_touchy=is_touchy or name == 'connect_ip')}".strip()
+
+    def sloppy(self, value: str, *, is_touchy: bool = False) -> str:
+        """Give each word the slips of its type, and the line those of any line."""
+        if re.search(r"[{}\n]", value):
+            return value
+        words = re.findall(r'"[^"]*"|\S+', value)
+        for index, word in enumerate(words):
+            is_address, is_number = ADDRESS.fullmatch(word), NUMBER.fullmatch(word)
+            if is_address and self.chance(2 * self.sloppiness):
+                words[index] += self.choose(RANGES)
+            elif word[0] != '"' and self.chance(self.sloppiness / 2):
+                can_have_tail = is_address or is_number or (len(words) == 1 and not word.startswith("eth"))
+                tails = TAILS if can_have_tail and not is_touchy else ()
+                words[index] = self.choose((f'"{word}"', *(word + tail for tail in tails)))
+        # Behind a script or a user, a word would name an account that does not exist.
+        ends = COMMENTS if re.search('"/|root', value) else (*COMMENTS, " more")
+        return " ".join(words) + (self.choose(ends) if self.chance(self.sloppiness / 2) else "")
+
+    def command(self) -> str:
+        return f"/run/bin/{self.choose(list(BROKEN_SCRIPTS))}" if self.chance(0.25) else TEST
 
     def some(self, path: str, share: float, *usual: str) -> list[str]:
         """Return lines for the keywords `usual`, and for a share of the others."""
@@ -175,26 +202,31 @@ class Writer:
         return self.block("vrrp_sync_group both", lines)
 
     def script(self, name: str) -> str:
-        lines = [f"script {TEST}", *self.some("vrrp_script", 0.3, "timeout")]
+        lines = [f"script {self.command()}", *self.some("vrrp_script", 0.3, "timeout")]
         return self.block(f"vrrp_script {name}", lines)
 
     # ------------------------------------------------------------ LVS
 
     def check(self) -> str:
         kind = self.choose(("TCP_CHECK",) * 9 + ("FILE_CHECK",) * 5 + ("MISC_CHECK",))
-        needs = {"FILE_CHECK": ["track_file F"], "MISC_CHECK": [f"misc_path {TEST}", "misc_timeout 20"]}
+        needs = {
+            "FILE_CHECK": ["track_file F"],
+            "MISC_CHECK": [f"misc_path {self.command()}", "misc_timeout 20"],
+        }
         return self.block(kind, needs.get(kind, []) + self.some(f"virtual_server/real_server/{kind}", 0.1))
 
     def server(self, number: int) -> str:
         address = f"fd02::{self.number}:{number}" if self.is_ipv6 else f"127.1.{self.number}.{number}"
         checks = [self.check() for _ in range(self.choose((0, 1, 1, 1, 2)))]
         lines = self.some("virtual_server/real_server", 0.1)
+        address += self.choose(RANGES) if self.slips() else ""
         return self.block(f"real_server {address} {self.choose((80, 80, 81))}", lines, checks)
 
     def service(self, number: int) -> str:
         self.number, self.is_ipv6 = number, self.chance(0.2)
         address = f"fd01::{number}" if self.is_ipv6 else f"10.1.{number}.1"
-        head = self.choose((f"{address} 80",) * 3 + (f"fwmark {number}", f"group V{number}"))
+        written = address + (self.choose(RANGES) if self.slips() else "")
+        head = self.choose((f"{written} 80",) * 3 + (f"fwmark {number}", f"group V{number}"))
         lines = self.some("virtual_server", 0.08, "lb_algo", "lb_kind", "protocol")
         if head.startswith("fwmark") and self.chance(0.5):
             lines.append(self.line("virtual_server", "ip_family", "inet6" if self.is_ipv6 else "inet"))
@@ -219,7 +251,7 @@ class Writer:
             users[0] = re.sub(r" ?use_vmac.*", "", users[0])
             if "lvs_sync_daemon" in "".join([*self.defs, *users]):
                 users[0] = re.sub(r'(?m)^priority "?255.*', "priority 254", users[0])  # keepalived can hang
-            users += [self.service(number) for number in range(1, 9)]
+            users += [self.service(number) for number in range(1, 4)]
         used = "\n".join(users)
         tracked = [self.script(name) for name in "SG" if re.search(rf"^{name}\b", used, re.MULTILINE)]
         if re.search(r"\bF\b", used):
@@ -243,6 +275,9 @@ class Writer:
         steps = [step for needle, *both in turns if needle in text for step in both]
         others = [("eth0 down", "eth0 up"), ("eth1 down", "eth1 up")]
         others += [] if self.has_lvs else [("rival 254", "rival 0"), ("rival 1",)]  # their kernel is too slow
+        # Members of a sync group that win and lose against one peer never settle.
+        if not self.has_lvs and "vrrp_sync_group" not in text and self.chance(0.4):
+            return ("start", *steps, f"elect {self.choose((77, 177))}")
         return ("start", *steps, *self.choose(others), "stop")
 
 

@@ -33,10 +33,16 @@ DUMPED = re.compile(
 PASSING_PRIORITY = re.compile(r"(?<=BACKUP) \d+|(?<=FAULT) \d+")
 
 
+def mirrored(text: str) -> str:
+    """Exchange the addresses of a node and of its peer."""
+    other = {"1": "2", "2": "1", "11": "12"}
+    return re.sub(r"(172\.16\.0\.|fd00::|fe80::)(11|1|2)(?![\d:])", lambda own: own[1] + other[own[2]], text)
+
+
 class Node:
     """The other ends of its links are in the namespace `node`, which is that of the caller."""
 
-    def __init__(self, name: str, text: str) -> None:
+    def __init__(self, name: str, text: str, *, is_peer: bool = False) -> None:
         self.name, self.home, self.pid = name, Path("/run", name), 0
         self.has_lvs = "virtual_server" in text
         self.home.mkdir()
@@ -53,14 +59,15 @@ class Node:
         self._servers: dict[int, socket.socket] = {}
         self._rival = 0
         self._is_starting, self._has_init_fail = True, "init_fail" in text
-        self._build_network()
+        self._build_network(is_peer)
         self.neighbour = Neighbour([f"{name}{link}" for link in LINKS])
 
-    def _build_network(self) -> None:
+    def _build_network(self, is_peer: bool) -> None:
         outside = [f"netns add {self.name}"]
         own = ["link set lo up", "route add local fd02::/64 dev lo"]
         for link in LINKS:
             mac, end = (OWN_MACS + bytes((link,))).hex(":"), f"{self.name}{link}"
+            mac = MAC.hex(":") if is_peer else mac
             outside += [f"link add {end} up type veth peer name eth{link} address {mac} netns {self.name}"]
             own += [f"link set eth{link} addrgenmode none", f"link set eth{link} up"]
             own += [
@@ -71,12 +78,24 @@ class Node:
         for peer in ("172.16.0.2", "172.16.0.3", "fd00::2", "fd00::3"):
             own += [f"neighbour add {peer} lladdr {MAC.hex(':')} dev eth0"]
         own += [f"neighbour add 172.16.1.2 lladdr {MAC.hex(':')} dev eth1"]
+        if is_peer:
+            own = [mirrored(line) for line in own if not line.startswith("neighbour")]
         run("ip -batch -", "\n".join(outside) + "\n")
         with inside(self.name):
             run("ip -batch -", "\n".join(own) + "\n")
         if self.has_lvs:
             self._listen(80)
             self._listen(81)
+
+    def start_peer(self, text: str, priority: int) -> Node:
+        """Start keepalived on a second host at eth0, with the same file but for addresses and priority."""
+        text = re.sub(r"(?m)^priority.*", f"priority {priority}", text)
+        peer = Node(f"{self.name}-peer", mirrored(text), is_peer=True)
+        bridge = f"{self.name}-switch"
+        ports = "".join(f"link set {each.name}0 master {bridge}\n" for each in (self, peer))
+        run("ip -batch -", f"link add {bridge} up type bridge mcast_snooping 0\n{ports}")
+        peer.take("start")
+        return peer
 
     # ------------------------------------------------------------ steps
 
@@ -107,10 +126,10 @@ class Node:
 
     def _start(self) -> None:
         options = ["-n", "-l", "-D", "-G", "-f", f"{self.home}/conf", *([] if self.has_lvs else ["-P"])]
-        options += [f"-{letter}{self.home}/{letter}.pid" for letter in "pcrb"]
+        options += [f"-{letter}{self.home}/{letter}.pid" for letter in "pcr"]
         log = os.open(self.home / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         os.environ["TMPDIR"] = str(self.home)
-        if self.name == "theirs":
+        if self.name != "ours":
             with inside(self.name):
                 command = [Keepalived.program, *options]
                 self._child = subprocess.Popen(command, stdout=log, stderr=log, process_group=0)

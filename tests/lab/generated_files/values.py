@@ -141,6 +141,15 @@ VALUES: dict[str, list[str] | tuple[list[str], list[str]]] = {
     "FILE_CHECK/weight": ["0", "1", "2", "-1"],
 }  # fmt: skip
 
+# By their names in /run/bin: text and mode.
+BROKEN_SCRIPTS = {
+    "crlf": ("#!/bin/sh\r\nexit 0\r\n", 0o755),
+    "crlf-env": ("#!/usr/bin/env sh\r\nexit 0\r\n", 0o755),
+    "no-interpreter": ("#!/usr/bin/python1\n", 0o755),
+    "no-first-line": ("exit 1\n", 0o755),
+    "no-x-bit": ("#!/bin/sh\nexit 1\n", 0o644),
+}
+
 # Lines of old files, by block. No version of today knows them there.
 OBSOLETE = {
     "global_defs": ["lvs_id LVS_DEVEL"],
@@ -152,15 +161,16 @@ OBSOLETE = {
 # Lines that a block loses if it or global_defs has the first pattern and not the second.
 DIFFERENT_ON_PURPOSE = [
     ("state .?MASTER", "$^", "nopreempt|preempt_delay"),
+    ("script /run/bin", "$^", "init_fail"),
     ("strict", "$^", "unicast_peer"),
-    ("v3_checksum_as_v2", "$^", r"unicast_peer {\n172.*\n172"),
+    ("v3_checksum_as_v2", "$^", r"unicast_peer {\n.?172.*\n.?172"),
     ("virtual_server group", "$^", "persistence_granularity"),
     ("vrrp_min_garp", "$^", "vrrp_garp_master_refresh_repeat"),
-    ("use_vmac", "$^", r"(unicast_src_ip|old_unicast_checksum) \S*[;,s]$"),
-    (r"use_vmac \S+ 02:", "$^", "use_vmac_addr"),
-    ("", "unicast_peer", "unicast_ttl"),
+    ("use_vmac", "$^", r"(unicast_src_ip|old_unicast_checksum) (\S*[;,s](?!\w)|.*more)"),
+    (r"use_vmac \S+ .?02:", "$^", "use_vmac_addr"),
+    ("", r"unicast_peer {\n\S*\d\s", "unicast_ttl"),
 ]
-DIFFERENT_IN_OLD = [("", "$^", "use_vmac group"), ("::", "$^", "use_vmac")]  # keepalived 2.2.7
+DIFFERENT_IN_OLD = [("", "$^", "use_vmac .?group"), ("::", "$^", "use_vmac")]  # keepalived 2.2.7
 
 # Names in keepalived's manual that are no keywords here.
 UNKNOWN = {

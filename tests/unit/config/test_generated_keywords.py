@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from lab.generated_files import files
+from lab.generated_files.comparison import may_repeat
 from lab.generated_files.values import LEFT_OUT, UNKNOWN
 
 # The names in keepalived.conf(5) of version 2.4.3.
@@ -34,3 +35,11 @@ def test_each_reason_is_about_a_keyword():
     assert [
         why for why, pattern in LEFT_OUT.items() if not any(map(re.compile(pattern).fullmatch, everything))
     ] == []
+
+
+def test_a_trial_is_repeated_only_for_its_way_after_a_stall():
+    way, state = "start: FIFO INSTANCE I1: keepalived [], here ['FAULT']", "start: address 10.3.1.1: ..."
+    assert may_repeat([way], 0.3)
+    assert not may_repeat([way], 0)
+    assert not may_repeat([way, state], 0.3)
+    assert not may_repeat([way, "start: the log has a traceback"], 0.3)
