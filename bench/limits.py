@@ -55,6 +55,8 @@ DOUBLING = "$A0=x\n" + "".join(f"$A{n + 1}=${{A{n}}}${{A{n}}}\n" for n in range(
 NESTED = {"c" * n: f"include c{'c' * n}\n" for n in range(1, 120)}
 PATTERN = 'HTTP_GET {\nurl {\npath /\nregex "((a{1000}){1000}){1000}"\n}\n}'
 LOOPS = "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}"
+SEQUENCE = "~SEQ(a,1,700000) delay_loop 5\n"
+UNCOUNTED = LOOPS.replace("b in range(99999)", "b in range(a)")
 LIMITS = (
     Limit("a file", 2, "64", lambda: {"c": "#" * (65 << 20)}),
     Limit("a line", 2, "102", lambda: {"c": "x" * (60 << 20)}),
@@ -63,14 +65,17 @@ LIMITS = (
     Limit("braces of an include", 2, "1000", lambda: {"c": f"include {'{a,b}' * 40}\n"}),
     Limit("includes in each other", 2, "100", lambda: NESTED),
     Limit("values of a sequence", 2, "1000000", lambda: {"c": "~SEQ(a,1,999999999) x\n"}),
-    Limit("lines of sequences", 15, "2000000", lambda: {"c": "~SEQ(a,1,999999) @other x\n" * 3}),
+    Limit("lines of sequences", 2, "2000000", lambda: {"c": "~SEQ(a,1,999999) @other x\n" * 3}),
+    Limit("lines of sequences that are read", 2, "2000000", lambda: {"c": SEQUENCE * 3}),
+    Limit("lines of sequences in includes", 2, "2000000", lambda: {"c": "include i\n" * 3, "i": SEQUENCE}),
     Limit("addresses of a line", 2, "65536", lambda: group("2001:db8::/64 80")),
     Limit("the table", 2, "2000000", lambda: group("~SEQ(p,1,200) 10.1.0.0/16 ${p}")),
     Limit("a regex", 2, "200000", lambda: {"c": service("192.0.2.1 80", PATTERN)}),
     Limit("template: a number", 2, "bits", lambda: template("{{ 9 ** (9 ** 9) }}"), RENDER),
     Limit("template: memory", 2, "MB", lambda: template("{{ node * 10 ** 9 }}"), RENDER),
-    Limit("template: loops", 23, "20", lambda: template(LOOPS), RENDER),
-    Limit("template: aliases", 23, "more than", lambda: template("{{ a40 }}", ALIASES), RENDER),
+    Limit("template: loops", 2, "turns", lambda: template(LOOPS), RENDER),
+    Limit("template: time", 23, "20", lambda: template(UNCOUNTED), RENDER),
+    Limit("template: aliases", 2, "more than", lambda: template("{{ a40 }}", ALIASES), RENDER),
     Limit(
         "a text in values", 2, "990",
         lambda: {"v.yaml": f"max_removals: 1\nconfig: {'x' * 1000}"},

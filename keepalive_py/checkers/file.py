@@ -48,6 +48,7 @@ MAX_LINE_LENGTH: Final = 256  # a number with more digits is out of range anyway
 class SignedWeight(Kind):
     """`NUMBER [reverse | noreverse]` as a pair of the number and `reverse` (None: not configured)."""
 
+    WORDS = 2
     name: str = "number [reverse | noreverse]"
 
     def parse(self, line: LogicalLine) -> tuple[int, bool | None]:

@@ -6,13 +6,14 @@ import sys
 from typing import TextIO
 
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.config.language.diagnostics import Severity
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 
 EXIT_COMMAND_LINE = 1
 EXIT_NO_CONFIG = 6
+DIALECT_NOTES = ("own-keyword", "other-home", "no-effect")  # `config check` shows each with its line
 
 
 def config_test(options: Options) -> int:
@@ -32,13 +33,22 @@ def config_test(options: Options) -> int:
 
 def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     """With --strict, every error fails the test; keepalived returns 0 for some."""
-    print_diagnostics(ready.diagnostics, out)
+    print_diagnostics([each for each in ready.diagnostics if each.code not in DIALECT_NOTES], out)
+    if notes := [each for each in ready.diagnostics if each.code in DIALECT_NOTES]:
+        print(one_line(notes), file=out)
     for remark in (*ready.remarks, *fullnat_remarks(ready.config)):
         print(remark, file=out)
     status = ready.exit_status_of_test
     if options.strict and not status and any(each.severity is Severity.ERROR for each in ready.diagnostics):
         return EXIT_NO_CONFIG
     return status
+
+
+def one_line(notes: list[Diagnostic]) -> str:
+    notes = [each for note in notes for each in note.omitted or (note,)]
+    own = ", ".join(each.summary.split()[-1] for each in notes if each.code == "own-keyword")
+    others = dict.fromkeys(each.summary for each in notes if each.code != "own-keyword")
+    return "note: " + "; ".join([f"keepalived does not know {own}", *others] if own else others)
 
 
 def fullnat_remarks(config: Config | None) -> list[str]:

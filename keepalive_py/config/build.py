@@ -2,8 +2,8 @@
 
 The side file (`keepalive_py.conf` beside the main file, or `--extra-file`) holds extensions, so that
 keepalived can still read the main file. It may have any block. A `virtual_server` with the head of one in
-the main file adds extension keywords to that one, and nothing else. The side file does not see definitions
-(`$NAME=`) of the main file.
+the main file adds extension keywords to that one, and checks to its real servers. The side file does not see
+definitions (`$NAME=`) of the main file.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
 from keepalive_py.config.table_size import check_table_size
 from keepalive_py.config.vrrp_consistency import check_vrrp
 from keepalive_py.dataclasses import dataclass, replace
-from keepalive_py.net import parse_address
+from keepalive_py.net import Endpoint, parse_address
 
 __all__ = ["CheckKind", "Loaded", "SIDE_FILE", "language", "load", "scripts_of"]
 
@@ -253,10 +253,14 @@ def _is_same_service(main: Draft | KnownBlock, side: Draft) -> bool:
 
 def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
     own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    members = _by_endpoint(servers) if "real_servers" in side.written else {}
     for name in side.written:
         if name == "backup_servers":
             for server in servers:
                 server.values.setdefault(name, []).extend(_moved_backups(side, server))
+        elif name == "real_servers":
+            for real in side.values[name]:
+                _extend_real_server(real.draft(side) if isinstance(real, RepeatedServer) else real, members)
         elif name in own:
             for server in servers:
                 value = side.values[name]
@@ -268,11 +272,50 @@ def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
             for server in servers:
                 _forward_by_fullnat(server)
         elif name != "protocol":
-            side.report(
-                "not-ours",
-                f"{side.title} is in the main file: only keywords of our own can be added here",
-                field=name,
-            )
+            _report_not_ours(side, name)
+
+
+def _report_not_ours(side: Draft, name: str) -> None:
+    summary = f"{side.title} is in the main file: only keywords of our own can be added here"
+    side.report("not-ours", summary, field=name)
+
+
+def _real_servers(service: Draft) -> list[Draft]:
+    """Give each real server a draft of its own, which can be changed."""
+    service.values["real_servers"] = servers = [
+        server.draft(service) if isinstance(server, RepeatedServer) else server
+        for server in service.values.get("real_servers", ())
+    ]
+    return servers
+
+
+def _by_endpoint(services: list[Draft]) -> dict[Endpoint, list[Draft]]:
+    members: dict[Endpoint, list[Draft]] = {}
+    for service in services:
+        for server in _real_servers(service):
+            members.setdefault(server.context.server, []).append(server)
+    return members
+
+
+def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) -> None:
+    """Add checks and our own keywords to the same server of the main file."""
+    own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    if side.context.server not in members:
+        summary = f"{side.title} is not in this virtual server of the main file"
+        side.report("not-ours", summary, "the block is ignored: remove it, or add the server there")
+    for name in side.written:
+        if name not in (*own, "checks"):
+            _report_not_ours(side, name)
+    for server in members.get(side.context.server, ()):
+        assert side.where is not None
+        assert server.parent is not None
+        copy = RepeatedServer(side, side.context.server, side.title, side.where).draft(server.parent)
+        server.context = copy.context  # it knows the tracked files and BFD sessions of both files
+        server.values.setdefault("checks", []).extend(copy.values.get("checks", ()))
+        for check in server.values["checks"]:
+            check.parent, check.context = server, server.context
+        for name in own & side.written.keys():
+            server.values[name], server.written[name] = side.values[name], side.written[name]
 
 
 def _moved_backups(side: Draft, service: Draft) -> Iterator[Draft]:
@@ -285,11 +328,7 @@ def _moved_backups(side: Draft, service: Draft) -> Iterator[Draft]:
 def _forward_by_fullnat(service: Draft) -> None:
     """Set FNAT for the service and for its real servers without `lvs_method`."""
     service.values["forwarding"] = Forwarding.FNAT
-    servers = service.values.get("real_servers", ())
-    service.values["real_servers"] = servers = [
-        server.draft(service) if isinstance(server, RepeatedServer) else server for server in servers
-    ]
-    for server in (*servers, *service.values.get("backup_servers", ())):
+    for server in (*_real_servers(service), *service.values.get("backup_servers", ())):
         if "forwarding" not in server.written:
             server.values["forwarding"] = Forwarding.FNAT
 

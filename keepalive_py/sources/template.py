@@ -33,6 +33,7 @@ __all__ = ["TemplateError", "rendered"]
 
 MAX_OUTPUT_LENGTH: Final = 64 * 1024 * 1024  # characters
 RENDER_TIMEOUT: Final = 20.0  # seconds for one rendering; more is a loop that does not end
+MAX_TURNS: Final = 100_000_000  # of loops in each other; far more than fit into RENDER_TIMEOUT
 MAX_POWER_BITS: Final = 100_000
 BEGIN, END = "\ue000", "\ue001"  # around a mark; from the private use area, which texts do not use
 MARK: Final = re.compile(f"{BEGIN}([0-9]+),([0-9]+){END}")
@@ -153,6 +154,18 @@ def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
         last = marks[-1] if marks else last
 
 
+def _turns(node: nodes.Node) -> int:
+    """Return how often loops over constant ranges turn, if no condition stands in their way."""
+    match node:
+        case nodes.For(iter=nodes.Call(node=nodes.Name(name="range"), args=limits), test=None):
+            try:
+                count = len(range(*(limit.as_const() for limit in limits)))
+            except (nodes.Impossible, TypeError, ValueError, OverflowError):
+                return 0
+            return count * (1 + sum(map(_turns, node.body)))
+    return 0
+
+
 class _Loading(jinja2.FileSystemLoader):
     """A loader that records the paths it read or missed: a missing one may appear later."""
 
@@ -188,6 +201,11 @@ class _Environment(ImmutableSandboxedEnvironment):
         """Add a check of the time to each loop and macro: a thread that renders cannot be ended in
         another way."""
         tree = super()._parse(source, name, filename)
+        for loop in tree.body:
+            if _turns(loop) > MAX_TURNS:
+                raise TemplateError(
+                    f"has loops with more than {MAX_TURNS} turns", filename or "", loop.lineno
+                )
         repeated: list[nodes.For | nodes.Macro] = [*tree.find_all(nodes.For), *tree.find_all(nodes.Macro)]
         for each in repeated:
             turn = nodes.Call(nodes.EnvironmentAttribute("turn"), [], [], None, None)

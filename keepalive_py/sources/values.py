@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Callable
 from contextvars import ContextVar
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
 # Texts by path that are used in place of the files. Those of other files are added when they are read.
 TEXTS: Final[ContextVar[dict[str, str] | None]] = ContextVar("texts", default=None)
 MAX_WARNINGS: Final = 20
+MAX_VALUES: Final = 10_000_000  # with aliases written out
 BUNDLED: Final = Path(__file__).parent / "templates"
 
 
@@ -170,8 +172,25 @@ class _WrongValue(yaml.constructor.ConstructorError):
     """Valid YAML with a value that cannot be used."""
 
 
+def _count_values(node: yaml.Node, counts: dict[int, int]) -> int:
+    """Count without expanding aliases. `counts` has the nodes that were seen, by id."""
+    if isinstance(node, yaml.ScalarNode):
+        return 1
+    if id(node) not in counts:
+        counts[id(node)] = 1  # it may contain itself
+        inner = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
+        counts[id(node)] += sum(_count_values(each, counts) for each in inner)
+        if counts[id(node)] > MAX_VALUES:
+            raise _WrongValue(None, None, f"stands for more than {MAX_VALUES} values", node.start_mark)
+    return counts[id(node)]
+
+
 class _Loader(yaml.SafeLoader):
     """A name that is there twice is a mistake, not the last one."""
+
+    def construct_document(self, node: yaml.Node) -> Any:
+        _count_values(node, {})
+        return super().construct_document(node)  # type: ignore[no-untyped-call]
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         try:

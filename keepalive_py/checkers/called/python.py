@@ -26,6 +26,7 @@ LOOKS_SECRET: Final = re.compile(r"(?i)passw|secret|token")
 
 @dataclass(frozen=True, slots=True)
 class OptionLine(Kind):
+    IS_TEXT = True
     name: str = "name value"
     is_secret: bool = False
 

@@ -26,6 +26,7 @@ RESERVED: Final[Mapping[str, str]] = {
 class HeaderKind(Kind):
     """`NAME VALUE`, `NAME: VALUE` or `"NAME: VALUE"`. The value is the line of the request."""
 
+    IS_TEXT = True
     name: str = "name value"
 
     def parse(self, line: LogicalLine) -> str:

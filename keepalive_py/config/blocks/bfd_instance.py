@@ -44,6 +44,7 @@ MAX_KEY_ID: Final = 255  # one byte in the packet
 class Milliseconds(Kind):
     """A time in milliseconds. The value is in seconds."""
 
+    WORDS = 1
     low: int = 1
     name: str = "milliseconds"
 
@@ -63,6 +64,8 @@ class Milliseconds(Kind):
 class BfdName(Kind):
     """The name of a bfd_instance."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "name"
 
     def parse(self, line: LogicalLine) -> str:
@@ -70,7 +73,7 @@ class BfdName(Kind):
         if text is None:
             raise MissingValue(line.keyword, "a name")
         if len(text) > NAME_LIMIT:
-            raise BadValue(f"`{text}` is longer than {NAME_LIMIT} characters", code="too-long")
+            raise BadValue(f"`{text}` is longer than {NAME_LIMIT} characters", code="too-long", loses=True)
         return text
 
 
@@ -96,6 +99,7 @@ METHODS: Final = {method.name.lower().replace("_", " "): method for method in Au
 class MethodWords(Choice):
     """A choice of several words, as in BIRD: `meticulous keyed sha1`."""
 
+    WORDS = 3
     values: dict[str, Any] = field(default_factory=lambda: METHODS)
 
     def parse(self, line: LogicalLine) -> Authentication:
@@ -125,6 +129,8 @@ class BfdKey:
 class KeyLine(Kind):
     """ID TEXT, or ID file PATH."""
 
+    WORDS = 3
+    IS_TEXT = True
     name: str = "ID TEXT, or ID file PATH"
 
     def parse(self, line: LogicalLine) -> BfdKey:

@@ -67,6 +67,7 @@ STATE_DIRECTORY: Final = "/var/lib/keepalive_py"
 class PrefixKind(Kind):
     """An IPv4 or IPv6 prefix; host bits must be zero."""
 
+    WORDS = 1
     name: str = "prefix"
 
     def parse(self, line: LogicalLine) -> Network:
@@ -92,6 +93,9 @@ class QuorumRule:
 @dataclass(frozen=True, slots=True)
 class RuleKind(Kind):
     name: str = "all | any | at_least N"
+
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return line.texts[3 if line.text(1) == "at_least" else 2 :]
 
     def parse(self, line: LogicalLine) -> QuorumRule:
         word = only_word(line, self.name)
@@ -121,6 +125,7 @@ PROTOCOLS: Final = {protocol.name.lower(): protocol for protocol in Protocol}
 
 @dataclass(frozen=True, slots=True)
 class ServiceNameKind(Kind):
+    WORDS = 2
     name: str = "tcp|udp|sctp PORT | fwmark N"
 
     def parse(self, line: LogicalLine) -> ServiceName:
@@ -143,6 +148,8 @@ class RoutingDaemon:
 
 @dataclass(frozen=True, slots=True)
 class RoutingDaemonKind(Kind):
+    WORDS = 2
+    IS_TEXT = True
     name: str = " | ".join(f"{name} [{location}]" for name, location in ROUTING_DAEMONS.items())
 
     def parse(self, line: LogicalLine) -> RoutingDaemon:

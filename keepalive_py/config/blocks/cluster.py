@@ -37,6 +37,8 @@ NAME: Final = re.compile(r"[\w.-]{1,64}")
 class KeyName(Kind):
     """A name that is part of keys in etcd."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "NAME"
 
     def parse(self, line: LogicalLine) -> str:
@@ -50,6 +52,8 @@ class KeyName(Kind):
 class EtcdUrl(Kind):
     """Scheme, host and port of an etcd member."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "URL"
 
     def parse(self, line: LogicalLine) -> str:

@@ -39,6 +39,7 @@ __all__ = ["ControlApi", "EndpointKind", "UrlKind", "Webhook"]
 class EndpointKind(Kind):
     """ADDRESS:PORT with an IPv6 address in brackets, or both as words."""
 
+    WORDS = 2
     name: str = "ADDRESS:PORT"
 
     def parse(self, line: LogicalLine) -> Endpoint:
@@ -59,6 +60,8 @@ class EndpointKind(Kind):
 class UrlKind(Kind):
     """An http or https URL with a host."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "http(s) URL"
 
     def parse(self, line: LogicalLine) -> str:

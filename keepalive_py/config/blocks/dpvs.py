@@ -20,6 +20,8 @@ SCHEMES: Final = ("http://", "https://", "unix:/")
 class AgentAddress(Kind):
     """An http URL, or `unix:` and a path."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "http://HOST:PORT | unix:PATH"
 
     def parse(self, line: LogicalLine) -> str:

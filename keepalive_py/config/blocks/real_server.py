@@ -52,6 +52,7 @@ PORT: Final = Integer(0, 65535)
 class ServerHead(Kind):
     """IP [PORT]; port 0 if there is none."""
 
+    WORDS = 2
     name: str = "IP [port]"
 
     def parse(self, line: LogicalLine) -> Endpoint:

@@ -87,6 +87,8 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class SourceOfModule(Kind):
+    WORDS = 2
+    IS_TEXT = True
     name: str = "modprobe [NAME] | file PATH | dkms [NAME] | program"
 
     def parse(self, line: LogicalLine) -> Source:
@@ -120,6 +122,8 @@ class Parameter:
 
 @dataclass(frozen=True, slots=True)
 class ParameterKind(Kind):
+    WORDS = 2
+    IS_TEXT = True
     name: str = "NAME VALUE"
 
     def parse(self, line: LogicalLine) -> Parameter:
@@ -163,6 +167,8 @@ class LayoutNames(Kind):
 class ModuleName(Kind):
     """The name of a kernel module. The kernel reads `-` as `_`."""
 
+    WORDS = 1
+    IS_TEXT = True
     name: str = "NAME"
 
     def parse(self, line: LogicalLine) -> str:
@@ -178,6 +184,7 @@ class ModuleName(Kind):
 
 @dataclass(frozen=True, slots=True)
 class ListenAddress(Kind):
+    WORDS = 2
     name: str = "ADDRESS PORT"
 
     def parse(self, line: LogicalLine) -> Endpoint:

@@ -32,6 +32,7 @@ WEIGHT_LIMIT: Final = 254
 class WeightLine(Kind):
     """NUMBER [reverse], as a pair. With another word after the number, the number is still used."""
 
+    WORDS = 2
     limit: int = WEIGHT_LIMIT
     name: str = "number [reverse]"
 

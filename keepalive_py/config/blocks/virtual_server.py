@@ -76,6 +76,7 @@ class Service:
 class ServiceHead(Kind):
     """IP [PORT] | fwmark N | group NAME."""
 
+    WORDS = 2
     name: str = "IP [port] | fwmark N | group NAME"
 
     def parse(self, line: LogicalLine) -> Service:
@@ -106,6 +107,7 @@ class ServiceHead(Kind):
 class PersistenceKind(Kind):
     """Seconds; 360 without a value."""
 
+    WORDS = 1
     name: str = "[seconds]"
 
     def parse(self, line: LogicalLine) -> int:

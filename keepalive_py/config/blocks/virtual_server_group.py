@@ -129,6 +129,9 @@ class MemberLine(Kind):
 
     name: str = "address [port] | fwmark N"
 
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return line.texts[3 if line.keyword == "fwmark" else 2 :]
+
     def parse(self, line: LogicalLine) -> GroupMember:
         if line.words[0].text == "fwmark":
             return self._fwmark(line)
@@ -169,6 +172,7 @@ class MemberLine(Kind):
 class LocalLine(Kind):
     """A line of a local_address_group."""
 
+    WORDS = 1
     name: str = "address, range or prefix [interface]"
 
     def parse(self, line: LogicalLine) -> AddressRange:

@@ -47,6 +47,9 @@ class ProxyProtocolKind(Kind):
 
     name: str = "v1 | v2 [insecure]"
 
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return line.texts[3 if line.text(1) in ("v1", "v2") else 2 :]
+
     def parse(self, line: LogicalLine) -> str:
         version, option = line.text(1), line.text(2)
         if version in ("disable", "v1-insecure", "v2-insecure"):  # as DPVS writes them

@@ -109,7 +109,7 @@ class BlockLines:
             self.remarks.unknown_block(line, draft, grammar)
             self.is_astray = True
         else:
-            self.remarks.unknown_keyword(line, draft, grammar.title, grammar.keywords)
+            self.remarks.unknown_keyword(line, draft, grammar.title, grammar.current_names)
 
     def recover(self, line: LogicalLine) -> None:
         """End the state of being astray where braces and blocks agree again."""

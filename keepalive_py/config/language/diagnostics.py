@@ -74,8 +74,8 @@ HARMLESS_ERRORS = frozenset({
     "two-authentications",
 })  # fmt: skip
 LOSING_WARNINGS = frozenset({
-    "include-missing", "include-unreadable", "no-check-left", "no-fifo", "range-too-large", "regex-unusable",
-    "undefined-reference", "unknown-group",
+    "cut-value", "include-missing", "include-unreadable", "no-check-left", "no-fifo", "range-too-large",
+    "regex-unusable", "undefined-reference", "unknown-group",
 })  # fmt: skip
 
 

@@ -21,6 +21,7 @@ __all__ = [
     "PlainLine",
     "PlainPart",
     "Text",
+    "cuts_word",
     "logical_line",
     "plain_parts",
     "split_brace",
@@ -132,6 +133,11 @@ def uncomment(text: Text) -> tuple[Text, Text | None]:
     return text.strip(), None if opened is None else text.cut(opened)
 
 
+def cuts_word(line: str, end: int) -> bool:
+    """Tell whether a comment begins within a word. `end` is the length of the line without its comment."""
+    return 0 < end < len(line) and line[end] in "#!" and line[end - 1] not in BLANKS + '"{}'
+
+
 def split_brace(text: Text) -> tuple[Text, Text, Text]:
     """Split at the first brace outside double quotes: text before it, the brace, the rest."""
     matched = _BEFORE_BRACE.match(text.text)
@@ -176,6 +182,7 @@ class PlainLine(LogicalLine):
         self.raw, self.texts, self.brace, column, end_column = part
         self.span = Span(origin, number, column, end_column)
         self.keyword = self.texts[0]
+        self.is_cut = False
 
     @property
     def words(self) -> tuple[Word, ...]:  # type: ignore[override]

@@ -12,6 +12,7 @@ from typing import Any, Final
 from keepalive_py.config.known_blocks import BlockFinder, KnownBlock
 from keepalive_py.config.language.block_lines import BlockLines
 from keepalive_py.config.language.diagnostics import Diagnostics
+from keepalive_py.config.language.dropped_text import dropped_text
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.lost_lines import LostLines
 from keepalive_py.config.language.parser_diagnostics import ParserDiagnostics
@@ -27,6 +28,7 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.registry import Grammar, Language
 from keepalive_py.config.schema.value_types import (
+    NO_HEAD,
     Block,
     Choice,
     Digest,
@@ -147,7 +149,7 @@ class Parser:
     def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
         """Return the value after the keyword of a block. Skip the block if it is invalid (UNSET)."""
         self.remarks.keyword(line, keyword, parent)
-        head = None if kind.head is None else self._read(line, keyword, parent, kind.head)
+        head = self._read(line, keyword, parent, kind.head or NO_HEAD)
         if head is UNSET:
             self.lines.skip_block(Draft(object, title_of(line), line.span, self.diagnostics, None, parent))
         return head
@@ -197,7 +199,7 @@ class Parser:
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)
         known, value = self._shared.get(line.raw, (None, None))
-        if known is not keyword:
+        if known is not keyword or line.is_cut:
             problems = self.diagnostics.count
             value = self._read(line, keyword, draft, keyword.kind)
             if (
@@ -215,11 +217,15 @@ class Parser:
 
     def _read(self, line: LogicalLine, keyword: Keyword, draft: Draft, kind: Any) -> Any:
         try:
-            return kind.parse(line)
+            value = kind.parse(line)
         except BadValue as bad:
             self.remarks.bad_value(line, keyword, draft, bad)
             draft.invalid += (keyword.into,) if keyword.into not in draft.invalid else ()
-            return bad.used
+            if (value := bad.used) is UNSET or bad.code == "extra-words":
+                return value
+        if line.is_cut or kind.surplus(line):
+            self.diagnostics.extend(dropped_text(line, keyword, kind, draft))
+        return value
 
     def _checked(self, line: LogicalLine, keyword: Keyword, draft: Draft, value: Any) -> Any:
         assert keyword.check is not None

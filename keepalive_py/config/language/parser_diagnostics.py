@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from keepalive_py.config.language.diagnostics import (
     MAX_OF_A_KIND,
@@ -11,6 +11,7 @@ from keepalive_py.config.language.diagnostics import (
     ExitClass,
     Severity,
 )
+from keepalive_py.config.language.dropped_text import is_remark, is_text
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.new_diagnostics import BLOCK_LEFT_OUT
 from keepalive_py.config.language.spelling import nearest
@@ -30,22 +31,25 @@ from keepalive_py.config.schema.value_types import Block, Lines
 __all__ = ["ParserDiagnostics"]
 
 MAX_OWNERS = 3
-OBSOLETE = {  # words that old guides still have
-    "nat_mask": "it is obsolete: remove the line",
-    "net_mask": "it is obsolete: remove the line",
-    "lvs_id": "it is obsolete: write `router_id`",
-    "nb_get_retry": "write `retry`",
-}
+# Words that old guides still have, with today's keyword.
+OBSOLETE = {"nat_mask": "", "net_mask": "", "lvs_id": "router_id", "nb_get_retry": "retry"}
+# One setting under its names in different blocks, where `vrrp_` is not the whole difference.
+SYNONYMS = (
+    ("lb_kind", "lvs_method"),
+    ("vrrp_strict", "strict_mode"),
+    ("script_user", "user"),
+    ("delay_loop", "interval"),
+    ("connect_timeout", "misc_timeout", "timeout"),
+    ("misc_path", "script"),
+    ("checker_log_all_failures", "log_all_failures"),
+    ("smtp_helo_name", "helo_name"),
+)
+JOINED_BLOCKS = ("global_defs", "virtual_server", "real_server")  # the side file can add to these
 IGNORED = "the line is ignored"
 
 
 def opens_block(line: LogicalLine, keyword: Keyword) -> bool:
     return isinstance(keyword.kind, Block | Lines) and line.keyword == keyword.name
-
-
-def is_remark(word: str) -> bool:
-    """Tell whether a word begins a comment of another language, or is what remains of one behind a BOM."""
-    return word.startswith(("//", ";")) or word == "\ufeff"
 
 
 def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
@@ -106,6 +110,8 @@ class ParserDiagnostics:
             notes += ("keepalived ends with status 2 at this line",)
         elif bad.used is UNSET and not notes:
             notes = (BLOCK_LEFT_OUT if opens_block(line, keyword) else IGNORED,)
+        if isinstance(bad, MissingValue) and is_text(keyword.kind):
+            notes += ("a value that begins with `!` or `#` needs double quotes",)
         self.diagnostics.add(
             Diagnostic(
                 severity=Severity.WARNING if exit_class is None else Severity.ERROR,
@@ -133,7 +139,11 @@ class ParserDiagnostics:
             self.note(line, "no-effect", f"`{keyword.name}` has no effect here", keyword.no_effect_reason)
         if keyword.since == "ours" and not (self.own_file or draft.in_extension):
             summary = f"keepalived does not know `{keyword.name}`"
-            self.note(line, "own-keyword", summary, "in keepalive_py.conf it would not disturb keepalived")
+            can_move = not draft.title or draft.title.startswith(JOINED_BLOCKS)
+            what = "it" if can_move else "its whole block"
+            self.note(
+                line, "own-keyword", summary, f"in keepalive_py.conf {what} would not disturb keepalived"
+            )
 
     def not_implemented(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
         summary = f"`{keyword.name}` is not implemented"
@@ -154,14 +164,16 @@ class ParserDiagnostics:
             self._suspect = draft
         around = draft.title or "the top level"
         note = f"its content is read as lines of {around}, and its `}}` as the end of that, as in keepalived"
-        self._unknown(line, draft, grammar.title, grammar.keywords, "unknown-block", note)
+        self._unknown(line, draft, grammar.title, grammar.current_names, "unknown-block", note)
 
     def _unknown(
         self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str], code: str, note: str
     ) -> None:
         word = line.words[0]
         self._unknown_words += 1
-        label = self._meant(word.text, known) if self._unknown_words <= MAX_OF_A_KIND else ""
+        label, replacement = (
+            self._meant(word.text, known) if self._unknown_words <= MAX_OF_A_KIND else ("", None)
+        )
         # In a block with secrets, a word that resembles no keyword may be part of a value.
         shown = "the first word" if not label and has_secrets(draft.block) else f"`{word.text}`"
         self.diagnostics.add(
@@ -173,22 +185,36 @@ class ParserDiagnostics:
                 context=draft.where,
                 context_title=draft.title,
                 label=label,
+                replacement=replacement,
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
                 loses=code == "unknown-block" or not (word.text in OBSOLETE or is_remark(word.text)),
             )
         )
 
-    def _meant(self, word: str, known: Iterable[str]) -> str:
+    def _meant(self, word: str, known: Iterable[str]) -> tuple[str, str | None]:
+        """Return advice for an unknown word, and its replacement if there is one."""
         known, owners = list(known), list(dict.fromkeys(self.language.owners.get(word, ())))
-        if word in OBSOLETE:
-            return OBSOLETE[word]
+        if (successor := OBSOLETE.get(word)) is not None:
+            if successor in known:
+                return f"it is obsolete: write `{successor}`", successor
+            return "it is obsolete: remove the line", ""
+        if here := next((name for name in self._other_names(word) if name in known), None):
+            return f"in this block, write `{here}`", here
         if owners:
             more = " and others" if len(owners) > MAX_OWNERS else ""
-            return f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}"
+            return f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}", None
         by_case = [name for name in known if name.lower() == word.lower()]
         meant = by_case[0] if by_case else nearest(word, known)
-        return f"did you mean `{meant}`?" if meant else ""
+        return (f"did you mean `{meant}`?", meant) if meant else ("", None)
+
+    def _other_names(self, word: str) -> Iterator[str]:
+        """Yield the names that other blocks have for the same setting."""
+        yield from (name for names in SYNONYMS if word in names for name in names)
+        short = word.removeprefix("vrrp_")
+        # `vrrp_priority` is that of the process.
+        if short != "priority" and "global_defs" in self.language.owners.get(f"vrrp_{short}", ()):
+            yield from (short, f"vrrp_{short}")
 
     def stray_brace(self, line: LogicalLine, draft: Draft) -> None:
         note = "its `}` ends the block around it, as in keepalived"

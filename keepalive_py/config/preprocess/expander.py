@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache
+from itertools import islice
+from math import prod
+
 from keepalive_py.config.language.diagnostics import Diagnostics, Span
 from keepalive_py.config.language.lexer import BLANKS, PhysicalLine, Text
 from keepalive_py.config.preprocess import preprocess_diagnostics
@@ -21,6 +26,10 @@ __all__ = ["Expander"]
 
 # The largest example of keepalived.conf(5) makes a million lines out of sequences.
 MAX_LINES_MADE = 2_000_000
+# Before sequences make more lines than this, those of all files are counted.
+MAX_UNCOUNTED = 20_000
+# In a longer sequence than this, the count takes the first row for all.
+MAX_COUNTED_ROWS = 100
 # A comment out of a definition can uncover a reference, which is resolved in the next pass.
 MAX_PASSES = 100
 # limit of similar names that are searched for: each search takes time
@@ -36,12 +45,15 @@ class Expander:
         stack: ReadingStack,
         physical_lines: PhysicalLines,
         diagnostics: Diagnostics,
+        count_ahead: Callable[[], int],
     ) -> None:
+        self.only_counts = False
+        self._count_ahead = cache(count_ahead)
         self._definitions = definitions
         self._stack = stack
         self._physical_lines = physical_lines
         self._diagnostics = diagnostics
-        self._lines_made = 0
+        self.lines_made = 0
         self._reported: set[Span] = set()
 
     def expand(self, text: Text, place: PhysicalLine) -> Text | None:
@@ -75,8 +87,8 @@ class Expander:
             self._stack.pop()
             return None
         text, values = line
-        self._lines_made += 1
-        if self._lines_made > MAX_LINES_MADE:
+        self.lines_made += prod(each.weight for each in self._stack.made) if self.only_counts else 1
+        if self.lines_made > MAX_LINES_MADE:
             self._refuse_more(text, made.place)
             return None
         for name, value in values:
@@ -95,6 +107,7 @@ class Expander:
         if parsed is None:
             return False
         name, value = parsed
+        self._physical_lines.report_cut_definition()
         following = self._physical_lines.continuation()
         if following is None:
             self._definitions.set(name, value)
@@ -150,12 +163,16 @@ class Expander:
             self._diagnostics.add(preprocess_diagnostics.bad_sequence(problem, subject))
             return
         count = self._sequence_lines * sequence.count
-        if count > MAX_LINES_MADE:
+        is_large = self.lines_made + count > MAX_UNCOUNTED and not self.only_counts
+        if count > MAX_LINES_MADE or (is_large and self._count_ahead() > MAX_LINES_MADE):
             self._refuse_more(text, place)
             return
         rest = text.cut(sequence.text_at).strip()
         lines = ((rest, zip(sequence.names, row, strict=True)) for row in sequence.values)
-        self._stack.append(MadeLines(lines, place, count))
+        if self.only_counts and count > MAX_COUNTED_ROWS:
+            self._stack.append(MadeLines(islice(lines, 1), place, count, weight=sequence.count))
+        else:
+            self._stack.append(MadeLines(lines, place, count))
 
     @property
     def _sequence_lines(self) -> int:

@@ -24,6 +24,7 @@ from keepalive_py.config.language.lexer import (
     PlainPart,
     Text,
     brace_line,
+    cuts_word,
     logical_line,
     plain_parts,
     split_brace,
@@ -91,7 +92,10 @@ class LineReader:
         self._definitions = Definitions(
             config_id=options.config_id, environment=options.environment, random=options.random
         )
-        self._expander = Expander(self._definitions, stack, self._physical_lines, self.diagnostics)
+        self._expander = Expander(
+            self._definitions, stack, self._physical_lines, self.diagnostics, self._count_ahead
+        )
+        self._options = options
 
     def __iter__(self) -> Iterator[LogicalLine]:
         for path in self.files.main_files(self.path):
@@ -104,6 +108,14 @@ class LineReader:
                     self.files.open_next(top)
                 elif (text := self._expander.next_line(top)) is not None:
                     yield from self._line(text, top.place)
+
+    def _count_ahead(self) -> int:
+        """Return how many lines the sequences and definitions of all files make, without making them."""
+        reader = LineReader(self.path, self.files.source, self._options)
+        reader._expander.only_counts = True
+        for _ in reader:
+            pass
+        return reader._expander.lines_made
 
     @property
     def definitions(self) -> Mapping[str, Definition]:
@@ -158,6 +170,8 @@ class LineReader:
                 preprocess_diagnostics.trailing_backslash(place.part(text, len(text) - 1, len(text)))
             )
         if line is not None:
+            cut = self._physical_lines.cut
+            line.is_cut = cut is not None and cut == place.span(line.span.end_column, line.span.end_column)
             yield line
 
     def _prepared(self, text: Text, place: PhysicalLine) -> Text | None:
@@ -192,7 +206,7 @@ class LineReader:
 def _parts_if_plain(line: str) -> list[PlainPart] | None:
     if len(line) < _MAX_PLAIN_LENGTH and "include" not in line and (match := PLAIN.match(line)):
         end = match.end()
-        if end == len(line) or (line[end] in "#!" and "\0" not in line):
+        if end == len(line) or (line[end] in "#!" and "\0" not in line and not cuts_word(line, end)):
             return plain_parts(line[:end])
     return None
 

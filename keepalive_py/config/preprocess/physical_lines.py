@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics
-from keepalive_py.config.language.lexer import BLANKS, PhysicalLine, Text, uncomment
+from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Span
+from keepalive_py.config.language.lexer import BLANKS, PhysicalLine, Text, cuts_word, uncomment
 from keepalive_py.config.preprocess import preprocess_diagnostics
 from keepalive_py.config.preprocess.reading_stack import OpenFile, ReadingStack
 
@@ -25,6 +25,7 @@ class PhysicalLines:
         self._stack = stack
         self._diagnostics = diagnostics
         self._broken = 0
+        self.cut: Span | None = None  # where a comment begins within a word of the last line
         self._quote_reported: PhysicalLine | None = None
 
     def uncomment(self, line: str, file: OpenFile) -> Text | None:
@@ -33,6 +34,8 @@ class PhysicalLines:
         if not self._is_acceptable(line, file):
             return None
         text, unclosed = uncomment(Text.of_line(line))
+        end = text.ends[-1] if text.text else 0
+        self.cut = file.place.span(end, end) if cuts_word(line, end - 1) else None
         file.continued = text.text.endswith("\\") or line.rstrip(BLANKS).endswith("\\")
         if unclosed is not None:
             self.report_quote(unclosed, file.place)
@@ -64,6 +67,7 @@ class PhysicalLines:
             if text is None:
                 file.continued = True
             else:
+                self.report_cut_definition()
                 lines.append(text.text.removesuffix("\\").rstrip(BLANKS))
         file.continued = False
         return lines
@@ -80,6 +84,11 @@ class PhysicalLines:
                 preprocess_diagnostics.line_too_long(place.span(1, 1), length, MAX_LINE_LENGTH)
             )
         return length <= MAX_LINE_LENGTH
+
+    def report_cut_definition(self) -> None:
+        """Report a comment within a word of the last line, which the parser will not see."""
+        if self.cut is not None:
+            self._diagnostics.add(preprocess_diagnostics.cut_definition(self.cut))
 
     def report_quote(self, unclosed: Text, place: PhysicalLine) -> None:
         """Report an unclosed quote, once for each physical line."""

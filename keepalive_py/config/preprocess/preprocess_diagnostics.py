@@ -138,6 +138,11 @@ def comment_after_expansion(subject: Span) -> Diagnostic:
     )
 
 
+def cut_definition(subject: Span) -> Diagnostic:
+    summary = "a `!` or `#` ends the definition: put its value in double quotes, or a blank before a comment"
+    return _warning("cut-value", summary, subject)
+
+
 def bad_sequence(problem: BadSequence, subject: Span) -> Diagnostic:
     return _error("bad-sequence", str(problem), subject, "", "the line is ignored")
 

@@ -79,6 +79,7 @@ class MadeLines:
     place: PhysicalLine
     count: int
     name: str = ""
+    weight: int = 1  # how many lines each stands for, when they are only counted
 
 
 class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):

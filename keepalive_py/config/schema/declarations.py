@@ -66,7 +66,7 @@ import contextlib
 import enum
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from keepalive_py import dataclasses
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Severity, Span
@@ -179,7 +179,13 @@ class MissingValue(BadValue):
 class Kind:
     """A kind of value: how it is read from the words of a line, and how it is written."""
 
+    WORDS: ClassVar[int | None] = None  # how many `parse` reads after the first; None: it looks at all
+    IS_TEXT: ClassVar[bool] = False  # blanks, `!` and `#` can be a part of the value
     name: str
+
+    def surplus(self, line: LogicalLine) -> list[str]:
+        """Return the words of a valid line that `parse` does not read."""
+        return [] if self.WORDS is None else line.texts[self.WORDS + 1 :]
 
     def parse(self, line: LogicalLine) -> Any:
         """Return the value; raise BadValue."""
@@ -216,6 +222,9 @@ class SecretKind(Kind):
     def name(self) -> str:  # type: ignore[override]
         return self.kind.name
 
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return self.kind.surplus(line)
+
     def parse(self, line: LogicalLine) -> Any:
         if any(word.text == HIDDEN for word in line.words):
             raise BadValue(f"`{line.keyword}` has no value in this copy of the configuration")
@@ -227,6 +236,8 @@ class SecretKind(Kind):
             summary = f"the value of `{line.keyword}` is not valid"
             if bad.code == "too-long" and isinstance(bad.used, str):
                 summary = f"`{line.keyword}` is too long: its first {len(bad.used)} characters are used"
+            elif bad.word > 1 and len(line.words) > 2:
+                summary += ": a text with blanks needs double quotes"
             used = Secret(bad.used) if isinstance(bad.used, str) else UNSET
             raise BadValue(summary, expected=bad.expected, word=bad.word, code=bad.code, used=used) from None
         return Secret(value) if isinstance(value, str) else value

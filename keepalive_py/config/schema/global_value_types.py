@@ -7,10 +7,17 @@ import re
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, OnDuplicate, OnMissingValue
-from keepalive_py.config.schema.value_types import Integer, Interface, only_word, words_of
+from keepalive_py.config.schema.declarations import (
+    BadValue,
+    Kind,
+    MissingValue,
+    OnDuplicate,
+    OnMissingValue,
+    used_as,
+)
+from keepalive_py.config.schema.value_types import Integer, Interface, only_word, read_address, words_of
 from keepalive_py.dataclasses import dataclass, replace
-from keepalive_py.net import Address, parse_address
+from keepalive_py.net import Address
 
 __all__ = [
     "Cpus",
@@ -76,6 +83,8 @@ class LvsFlushOnStop(enum.Enum):
 class OptionalWord(Kind):
     """A word, or `default` without one. A longer word than `limit` is cut, with an error."""
 
+    WORDS = 1
+    IS_TEXT = True
     default: str
     limit: int = 0
     name: str = "[word]"
@@ -97,6 +106,7 @@ class OptionalWord(Kind):
 class OptionalNumber(Kind):
     """A number `low`..`high`, or `default` without one."""
 
+    WORDS = 1
     low: int
     high: int
     default: int
@@ -127,10 +137,15 @@ class Cpus(Kind):
 class HostPort(Kind):
     """HOST [PORT]. Names are resolved later."""
 
+    WORDS = 2
     name: str = "host [port]"
 
     def parse(self, line: LogicalLine) -> tuple[str, int]:
         host = only_word(line, "a host")
+        if re.search(r"[/;,]|^[0-9.]+-[0-9.]*$|:.*-|^[^:]*:[0-9]+$", host):
+            raise BadValue(
+                f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
+            )
         port = line.text(2)
         return host, 25 if port is None else Integer(1, 65535).read(port, 2)
 
@@ -143,6 +158,8 @@ class HostPort(Kind):
 class FifoLine(Kind):
     """PATH [USER [GROUP]]."""
 
+    WORDS = 3
+    IS_TEXT = True
     name: str = "path [user [group]]"
 
     def parse(self, line: LogicalLine) -> tuple[str, str | None, str | None]:
@@ -156,6 +173,7 @@ class FifoLine(Kind):
 class FlushKind(Kind):
     """Nothing or VS."""
 
+    WORDS = 1
     name: str = "[VS]"
 
     def parse(self, line: LogicalLine) -> LvsFlushOnStop:
@@ -273,7 +291,8 @@ class SyncDaemonLine(Kind):
             except BadValue as bad:
                 if isinstance(bad.used, LvsSyncDaemon):
                     daemon = bad.used
-                error = error or bad
+                if error is None or error.exit_class is None or (error.loses is False and bad.exit_class):
+                    error = bad
         if error is not None:
             error.used = daemon
             raise error
@@ -287,7 +306,8 @@ class SyncDaemonLine(Kind):
             return replace(daemon, **{field: number})
         if option == "group":
             index, text = self._argument(option, index, words)
-            return replace(daemon, group=_multicast(text, index))
+            with used_as(lambda group: replace(daemon, group=_multicast(group, index))):
+                return replace(daemon, group=_multicast(read_address(text, index), index))
         if option == "inst":
             index, text = next(words, (index, ""))
             if not text:
@@ -323,11 +343,7 @@ class SyncDaemonLine(Kind):
         return " ".join(words + (["group", str(value.group)] if value.group else []))
 
 
-def _multicast(text: str, index: int) -> Address:
-    try:
-        address = parse_address(text)
-    except ValueError:
-        address = None
-    if address is None or not address.is_multicast or "%" in text:
-        raise BadValue(f"`{text}` is not a multicast address", word=index, code="bad-address")
+def _multicast(address: Address, index: int) -> Address:
+    if not address.is_multicast:
+        raise BadValue(f"`{address}` is not a multicast address", word=index, code="bad-address")
     return address

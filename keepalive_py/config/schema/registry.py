@@ -61,6 +61,11 @@ class Grammar:
         return {**own, **{name: self._known.get(name) or create() for name, create in self._more.items()}}
 
     @cached_property
+    def current_names(self) -> list[str]:
+        """The names that a message may advise."""
+        return [name for name, keyword in self.keywords.items() if not keyword.deprecated]
+
+    @cached_property
     def blocks(self) -> dict[str, Grammar]:
         """The grammars of keywords that open a block."""
         return {

@@ -69,7 +69,7 @@ class Script:
 
 
 def only_word(line: LogicalLine, expected: str) -> str:
-    """Return word 1, or raise MissingValue. Further words are ignored, as in keepalived."""
+    """Return word 1, or raise MissingValue. The parser reports further words (`Kind.WORDS`)."""
     text = line.text(1)
     if text is None:
         raise MissingValue(line.keyword, expected)
@@ -97,6 +97,7 @@ class Integer(Kind):
     """An integer `low`..`high`. With `clamp` a number out of range becomes the nearest valid one.
     `fallback` is used for any invalid value."""
 
+    WORDS = 1
     low: int = 0
     high: int = UINT32
     lenient: bool = False
@@ -147,6 +148,7 @@ MAX_TIMER: Final = 18446744073709.551614  # 2^64 - 2 microseconds
 class Seconds(Kind):
     """A time in seconds, `low`..`high`, with up to six decimals. The value is a float."""
 
+    WORDS = 1
     low: float = 0.0
     high: float = MAX_TIMER
     lenient: bool = False
@@ -207,6 +209,7 @@ FALSE_WORDS: Final = ("off", "false", "no")
 class Switch(Kind):
     """on/true/yes or off/false/no; on without a value."""
 
+    WORDS = 1
     name: str = "switch"
 
     def parse(self, line: LogicalLine) -> bool:
@@ -226,6 +229,9 @@ class Flag(Kind):
     """True if the keyword is written. keepalived ignores words after it."""
 
     name: str = "flag"
+
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return line.texts[2 if line.text(1) in TRUE_WORDS + FALSE_WORDS else 1 :]
 
     def parse(self, line: LogicalLine) -> bool:
         text = line.text(1)
@@ -253,6 +259,9 @@ class LogOnly(Kind):
     def name(self) -> str:  # type: ignore[override]
         return self.kind.name
 
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return self.kind.surplus(line)
+
     def parse(self, line: LogicalLine) -> Any:
         try:
             return self.kind.parse(line)
@@ -268,6 +277,8 @@ class LogOnly(Kind):
 class Word(Kind):
     """One word. A longer one than `limit` is cut, with an error. With `alone` no other word may follow."""
 
+    WORDS = 1
+    IS_TEXT = True
     limit: int = 0
     alone: bool = False
     name: str = "word"
@@ -301,6 +312,7 @@ class Text(Word):
 class Choice(Kind):
     """One of a few words. `values` maps each to its value."""
 
+    WORDS = 1
     values: dict[str, Any]
     fold: bool = False  # any case
     name: str = "choice"
@@ -324,6 +336,7 @@ class Choice(Kind):
 class IpAddress(Kind):
     """An IPv4 or IPv6 address. Names are not resolved."""
 
+    WORDS = 1
     name: str = "IP address"
 
     def parse(self, line: LogicalLine) -> Address:
@@ -362,6 +375,7 @@ def read_address(text: str, word: int = 1) -> Address:
 class Interface(Kind):
     """The name of a network interface, at most 15 characters."""
 
+    WORDS = 1
     name: str = "interface"
 
     def parse(self, line: LogicalLine) -> str:
@@ -380,6 +394,7 @@ class Interface(Kind):
 class Account(Kind):
     """USER [GROUP], as a pair. The group is None if not written."""
 
+    WORDS = 2
     name: str = "user [group]"
 
     def parse(self, line: LogicalLine) -> tuple[str, str | None]:
@@ -456,6 +471,7 @@ def joined(ranges: list[tuple[int, int]]) -> Ranges:
 class Digest(Kind):
     """An MD5 digest: 32 hex digits. The value is 16 bytes."""
 
+    WORDS = 1
     name: str = "MD5"
 
     def parse(self, line: LogicalLine) -> bytes:
@@ -529,12 +545,16 @@ class ScriptLine(Kind):
     """A command in shell-like quoting, then [USER [GROUP]] unless `account` is False. With `lists` it may be
     several commands, separated by `;`, as for the keepalived of Alibaba, which uses a shell."""
 
+    IS_TEXT = True
     account: bool = True
     lists: bool = False
 
     @property
     def name(self) -> str:  # type: ignore[override]
         return "command [user [group]]" if self.account else "command"
+
+    def surplus(self, line: LogicalLine) -> list[str]:
+        return shell_words(line.raw)[4 if self.account else 2 :]
 
     def parse(self, line: LogicalLine) -> Script:
         words = shell_words(line.raw)
@@ -592,6 +612,7 @@ def shell_quoted(text: str) -> str:
 class RegexLine(Kind):
     """A PCRE2 pattern in shell-like quoting with escapes. The value is the pattern."""
 
+    IS_TEXT = True
     name: str = "pattern"
 
     def parse(self, line: LogicalLine) -> str:
@@ -599,7 +620,7 @@ class RegexLine(Kind):
         if len(words) < 2:
             raise MissingValue(line.keyword, "a pattern")
         if len(words) > 2:
-            raise BadValue("a pattern is one word: quote it", word=2, exit_class=None)
+            raise BadValue("a pattern is one word: quote it", word=2, exit_class=None, loses=True)
         return words[1]
 
     def write(self, value: str) -> str:
@@ -665,3 +686,14 @@ class Ignored(Kind):
     """A line, and the block that it may open, whose content is not read."""
 
     name = "anything"
+
+
+class _NoHead(Kind):
+    WORDS = 0
+    name = "nothing"
+
+    def parse(self, line: LogicalLine) -> None:
+        return None
+
+
+NO_HEAD: Final = _NoHead()  # reads the first line of a block that has no value there

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from keepalive_py.config.language.lexer import BLANKS, PLAIN, Text, uncomment
+from keepalive_py.config.language.lexer import BLANKS, PLAIN, Text, cuts_word, uncomment
 from keepalive_py.config.preprocess.physical_lines import MAX_LINE_LENGTH
 from keepalive_py.dataclasses import dataclass, replace
 
@@ -136,7 +136,7 @@ def _plain_parts(text: str) -> tuple[str, str] | None:
     code = text[: match.end()]
     parts = (part.strip(BLANKS) for part in _PART.findall(code))
     comment = text[match.end() :]
-    gap = code[len(code.rstrip(BLANKS)) :] or " "
+    gap = code[len(code.rstrip(BLANKS)) :] or ("" if cuts_word(text, len(code)) else " ")
     return " ".join(part for part in parts if part), f"{gap}{comment}" if comment else ""
 
 

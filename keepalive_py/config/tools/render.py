@@ -64,6 +64,8 @@ def _excerpt(diagnostic: Diagnostic, lines: SourceLines, color: bool) -> Iterato
     text = lines.line(span.file, span.line) if span else None
     if span is None or text is None or has_secret(text):
         return
+    if diagnostic.code == "cut-value":
+        return  # a definition may hold a password
     start, end = span.column - 1, max(span.end_column - 1, span.column)
     shown, marked, before = _window(text, start, end)
     label = f" {printable(diagnostic.label)}" if diagnostic.label else ""
@@ -127,6 +129,7 @@ def as_json(diagnostic: Diagnostic) -> dict[str, object]:
         "loss": diagnostic.is_loss,
         "summary": diagnostic.summary,
         "label": diagnostic.label,
+        "replacement": diagnostic.replacement,
         "notes": list(diagnostic.notes),
         "where": _span_as_json(diagnostic.subject),
         "block": diagnostic.context_title or None,

@@ -147,3 +147,28 @@ def test_other_rooms_add_blocks():
     assert answer.config.extensions == {"gauge": (Gauge(name="a", level=5), Gauge(name="b"))}
     assert loaded(write(answer.config)).config == answer.config
     assert problems(loaded("gauge a {\nlevl 5\n}\n")) == ["unknown-keyword"]
+
+
+def pool(lines, *hosts, head="lb_algo rr\nlb_kind NAT\nprotocol TCP\ndelay_loop 7\n"):
+    servers = "".join(f"real_server 10.0.0.{host} 80 {{\n{lines}}}\n" for host in hosts)
+    return f"virtual_server 192.0.2.1 80 {{\n{head}{servers}}}\n"
+
+
+THEIRS, OURS = "weight 3\nTCP_CHECK {\n}\n", "rise 4\nEXPECT_CHECK {\nexpect OK\n}\n"
+
+
+def test_checks_join_their_servers_as_if_they_stood_in_the_main_file():
+    answer = loaded(pool(THEIRS, 1, 2, 3, 4), pool(OURS, 1, 2, 3, head=""))
+    assert answer.diagnostics == ()
+    joined, alone = (
+        loaded(text).config.virtual_servers[0].real_servers
+        for text in (pool(THEIRS + OURS, 1, 2, 3), pool(THEIRS, 4))
+    )
+    assert answer.config.virtual_servers[0].real_servers == joined + alone
+
+
+def test_the_side_file_adds_no_server_and_changes_no_weight():
+    for side in (pool(OURS, 9, head=""), pool("weight 5\n", 1, head="")):
+        answer = loaded(pool(THEIRS, 1), side)
+        assert problems(answer) == ["not-ours"]
+        assert answer.config.virtual_servers == loaded(pool(THEIRS, 1)).config.virtual_servers

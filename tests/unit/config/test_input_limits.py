@@ -68,3 +68,20 @@ def test_tokens(tmp_path):
     file.write_text("".join(lines))
     with pytest.raises(BadTokens, match="10001 tokens, the limit is 10000"):
         read_tokens(str(file))
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ["~SEQ(a,1,700000) x\n" * 3],
+        ["$N=700\n" + "~SEQ(a,1000) ~SEQ(b,$N) x\n" * 3],
+        ["include /1\n" * 3, "~SEQ(a,700000) x\n"],
+        ["$B=\\\nx \\\nx \\\nx\n~SEQ(a,700000) $B\n"],
+    ],
+)
+def test_sequences_are_counted_before_a_line_is_made(texts):
+    assert set(codes(*texts)) == {"too-many-lines"}
+
+
+def test_sequences_of_other_nodes_do_not_count():
+    assert codes("~SEQ(a,21000) @other x\n" + "@other ~SEQ(a,700000) x\n" * 3) == []

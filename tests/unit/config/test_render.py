@@ -145,6 +145,7 @@ def test_json_holds_everything() -> None:
         "severity": "error",
         "code": "unknown-keyword",
         "loss": True,
+        "replacement": None,
         "summary": "`lvs_shed` is not a keyword of virtual_server",
         "label": "did you mean `lvs_sched`?",
         "notes": ["keepalived skips this line and runs with wlc; so do we, unless --strict"],

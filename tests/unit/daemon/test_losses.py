@@ -2,6 +2,7 @@
 
 import pytest
 
+from keepalive_py.cli.config_test import config_test
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.reload_checks import rejection_reason
@@ -84,3 +85,13 @@ def test_a_loss_is_found_behind_many_harmless_lines(refusal):
     many = TEXT.replace("delay_loop 6", "nat_mask 255.0.0.0\n" * 70)
     assert refusal(TEXT, many) == ""
     assert "wieght" in refusal(TEXT, many.replace("weight", "wieght"))
+
+
+def test_the_config_test_has_one_line_for_all_extensions(tmp_path, capsys):
+    options = Options(config_file=str(tmp_path / "lb.conf"))
+    for more, expected in (
+        ("", ""),
+        ("slow_start 9\nrise 2", "note: keepalived does not know `slow_start`, `rise`\n"),
+    ):
+        (tmp_path / "lb.conf").write_text(TEXT.replace("delay_loop 6", more))
+        assert (config_test(options), capsys.readouterr().err) == (0, expected)

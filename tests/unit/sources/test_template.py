@@ -100,7 +100,7 @@ def test_a_template_that_is_no_text(write: Write, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "endless",
     [
-        "{% for a in range(100000) %}{% for b in range(100000) %}{% endfor %}{% endfor %}",
+        "{% for a in range(100000) %}{% for b in range(a) %}{% endfor %}{% endfor %}",
         "{% macro m(n) %}{% if n %}{{ m(n - 1) }}{{ m(n - 1) }}{% endif %}{% endmacro %}{{ m(60) }}",
     ],
 )
@@ -111,6 +111,13 @@ def test_a_template_that_does_not_end(endless: str, write: Write, monkeypatch: p
     assert trouble.summary == "takes more than 0.1 s"
     assert trouble.subject is not None
     assert trouble.subject.line == 2
+
+
+def test_loops_and_aliases_are_counted_before_they_are_expanded(write: Write) -> None:
+    loops = "{% for a in range(99999) %}{% for b in range(1, 9 * 9999) %}{% endfor %}{% endfor %}"
+    assert "100000000 turns" in made(write, loops).error.summary
+    aliases = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40))
+    assert "10000000 values" in made(write, "x", aliases).error.summary
 
 
 def test_mistakes_in_json(write: Write) -> None:

@@ -59,6 +59,8 @@ class HmacKey:
 class HmacKeyLine(Kind):
     """ID TEXT, ID hex:DIGITS, or ID file:PATH."""
 
+    WORDS = 2
+    IS_TEXT = True
     name: str = "ID TEXT, ID hex:DIGITS or ID file:PATH"
 
     def parse(self, line: LogicalLine) -> HmacKey:

@@ -77,6 +77,7 @@ UNICAST_KEYWORDS: Final = (
 class OtherPriority(Kind):
     """The highest priority of the other nodes; without a number, the highest possible one."""
 
+    WORDS = 1
     name: str = "[priority]"
 
     def parse(self, line: LogicalLine) -> int:
@@ -91,6 +92,7 @@ class OtherPriority(Kind):
 class OldChecksum(Kind):
     """Nothing (True), or `never` (False)."""
 
+    WORDS = 1
     name: str = "[never]"
 
     def parse(self, line: LogicalLine) -> bool:
@@ -107,6 +109,7 @@ class OldChecksum(Kind):
 class StateWord(Kind):
     """MASTER or BACKUP. Any other word is BACKUP, as in keepalived."""
 
+    WORDS = 1
     name: str = "MASTER | BACKUP"
 
     def parse(self, line: LogicalLine) -> str:
@@ -120,7 +123,7 @@ class StateWord(Kind):
             expected=self.name,
             used="BACKUP",
             notes=("BACKUP is used",),
-            loses=not text.upper().startswith(("BACKUP", "SLAVE", "STANDBY", "EQUAL")),
+            loses=not text.upper().startswith(("BACKUP", "SLAVE", "STANDBY", "EQUAL", "PEER")),
         )
 
 
@@ -259,8 +262,8 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
             "kernel_rx_buf_size", Integer(), doc="Receive buffer.", no_effect_reason="it is large enough"
         ),
         extra_keyword(
-            "linkbeat_use_polling", Flag(), deprecated="linkbeat_interfaces", doc="Poll the interface.",
-            no_effect_reason="the kernel reports changes",
+            "linkbeat_use_polling", Flag(), deprecated="the block linkbeat_interfaces",
+            doc="Poll the interface.", no_effect_reason="the kernel reports changes",
         ),
     )  # fmt: skip
 

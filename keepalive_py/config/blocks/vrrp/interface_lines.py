@@ -73,6 +73,7 @@ class VirtualMacLine(Kind):
 
     def parse(self, line: LogicalLine) -> VirtualMac:
         values: dict[str, Any] = {}
+        second = 0
         words = iter(enumerate([word.text for word in line.words[1:]], 1))
         for index, word in words:
             if word == "netlink_notify_msg":
@@ -84,7 +85,13 @@ class VirtualMacLine(Kind):
             else:
                 if word == "name":
                     index, word = next(words, (index, ""))
-                values.setdefault("interface", _interface(word, index))
+                if values.setdefault("interface", _interface(word, index)) != word:
+                    second = index
+        if second:
+            summary = f"the interface has a name already: `{line.texts[second]}` is ignored"
+            raise BadValue(
+                summary, word=second, code="extra-words", exit_class=None, used=VirtualMac(**values)
+            )
         return VirtualMac(**values)
 
     def write(self, value: VirtualMac) -> str:

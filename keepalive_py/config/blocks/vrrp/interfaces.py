@@ -68,6 +68,7 @@ class LinkDelay:
 class DelayLine(Kind):
     """INTERFACE DOWN [UP]."""
 
+    WORDS = 2
     name: str = "interface down [up]"
 
     def parse(self, line: LogicalLine) -> LinkDelay:

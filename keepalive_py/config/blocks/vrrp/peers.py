@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from keepalive_py.config.language.dropped_text import is_remark
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Kind
-from keepalive_py.config.schema.value_types import Integer, literal_address
+from keepalive_py.config.schema.declarations import BadValue, Kind, used_as
+from keepalive_py.config.schema.value_types import Integer, read_address
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address
 
@@ -27,14 +28,25 @@ class PeerLine(Kind):
     name: str = "address [min_ttl N] [max_ttl N]"
 
     def parse(self, line: LogicalLine) -> UnicastPeer:
-        peer = UnicastPeer(literal_address(line.words[0].text, 0))
-        words = [word.text for word in line.words]
+        with used_as(lambda address: self._with_options(UnicastPeer(address), line.texts)):
+            address = read_address(line.keyword, 0)
+        return self._with_options(UnicastPeer(address), line.texts)
+
+    def _with_options(self, peer: UnicastPeer, words: list[str]) -> UnicastPeer:
+        """As in keepalived, the peer stays in spite of an invalid option."""
         for index in range(1, len(words), 2):
-            if words[index] not in ("min_ttl", "max_ttl") or index + 1 == len(words):
-                raise BadValue(
-                    f"`{words[index]}` is not an option of a peer", expected=self.name, word=index, used=peer
-                )
-            number = Integer(0, 255).read(words[index + 1], index + 1)
+            try:
+                if words[index] not in ("min_ttl", "max_ttl") or index + 1 == len(words):
+                    raise BadValue(
+                        f"`{words[index]}` is not an option of a peer",
+                        expected=self.name,
+                        word=index,
+                        loses=not is_remark(words[index]),
+                    )
+                number = Integer(0, 255).read(words[index + 1], index + 1)
+            except BadValue as bad:
+                bad.used = peer
+                raise
             peer = (
                 replace(peer, min_ttl=number) if words[index] == "min_ttl" else replace(peer, max_ttl=number)
             )

@@ -46,6 +46,7 @@ class TrackedName:
 class TrackLine(Kind):
     """NAME [weight N [reverse|noreverse]]."""
 
+    WORDS = 3
     name: str = "name [weight N [reverse|noreverse]]"
     max_weight: int = MAX_WEIGHT
 
@@ -90,6 +91,7 @@ BFD_LINES: Final = Lines(TrackLine(max_weight=MAX_WEIGHT - 1), list_of)
 class CommandLine(Kind):
     """All words of the line. A quoted one stays one."""
 
+    IS_TEXT = True
     name: str = "text [argument ...]"
 
     def parse(self, line: LogicalLine) -> tuple[str, ...]:
@@ -103,6 +105,7 @@ class CommandLine(Kind):
 class ParamMatch(Kind):
     """Without a word the value is ""."""
 
+    WORDS = 1
     name: str = "[initial | partial]"
 
     def parse(self, line: LogicalLine) -> str:
