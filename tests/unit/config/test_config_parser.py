@@ -51,7 +51,7 @@ def test_what_was_meant(line, label):
 
 def test_a_keyword_of_the_service_in_a_server():
     one = the_one(service("real_server 192.0.2.2 80 { lb_kind DR\n}"))
-    assert one.label == "`lb_kind` is a keyword of virtual_server"
+    assert one.label == "in this block, write `lvs_method`"
 
 
 def test_an_unknown_block_is_one_error_and_what_it_costs_another():
@@ -128,7 +128,7 @@ vrrp_instance V {
     }
     nopreempt
 }
-linkbeat_use_polling MII
+linkbeat_use_polling
 """
 
 
