@@ -172,3 +172,10 @@ def test_an_address_ends_where_it_does_in_keepalived(tail):
     assert [(str(each.address), each.min_ttl) for each in peers] == [("10.0.0.2", 9), ("10.0.0.3", None)]
     assert (str(daemon.group), daemon.ttl) == ("224.0.0.82", 3)
     assert loaded(f"global_defs {{\nsmtp_server 10.0.0.9{tail}\n}}\n").exit_status == 5
+
+
+@pytest.mark.parametrize("option", ["group 5,", "02:00:00:00:07:01;", "second"])
+def test_a_vmac_stays_in_spite_of_an_invalid_option(option):
+    answer = loaded(f"vrrp_instance a {{\nuse_vmac own {option}\n}}\n")
+    assert answer.config.vrrp_instances["a"].virtual_mac.interface == "own"
+    assert answer.diagnostics[0].subject.line == 2

@@ -263,7 +263,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         ),
         extra_keyword(
             "linkbeat_use_polling", Flag(), deprecated="the block linkbeat_interfaces",
-            doc="Poll the interface.", no_effect_reason="the kernel reports changes",
+            doc="Poll the interface.", no_effect_reason="the kernel reports changes of interfaces",
         ),
     )  # fmt: skip
 

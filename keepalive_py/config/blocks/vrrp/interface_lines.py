@@ -73,26 +73,32 @@ class VirtualMacLine(Kind):
 
     def parse(self, line: LogicalLine) -> VirtualMac:
         values: dict[str, Any] = {}
-        second = 0
+        error: BadValue | None = None
         words = iter(enumerate([word.text for word in line.words[1:]], 1))
         for index, word in words:
-            if word == "netlink_notify_msg":
-                values["netlink_notify"] = True
-            elif word == "group":
-                values["group"] = _group(words, index)
-            elif MAC.fullmatch(word):
-                values["address"] = word
-            else:
-                if word == "name":
-                    index, word = next(words, (index, ""))
-                if values.setdefault("interface", _interface(word, index)) != word:
-                    second = index
-        if second:
-            summary = f"the interface has a name already: `{line.texts[second]}` is ignored"
-            raise BadValue(
-                summary, word=second, code="extra-words", exit_class=None, used=VirtualMac(**values)
-            )
+            try:
+                self._option(values, word, index, words)
+            except BadValue as bad:
+                error = error or bad
+        if error is not None:
+            error.used, error.notes = VirtualMac(**values), ("the option is ignored, as in keepalived",)
+            raise error
         return VirtualMac(**values)
+
+    def _option(self, values: dict[str, Any], word: str, index: int, words: enumerate[str]) -> None:
+        if word == "netlink_notify_msg":
+            values["netlink_notify"] = True
+        elif word == "group":
+            values["group"] = _group(words, index)
+        elif MAC.fullmatch(word):
+            values["address"] = word
+        elif ":" in word:
+            raise BadValue(f"`{word}` is not a MAC address", word=index)
+        else:
+            if word == "name":
+                index, word = next(words, (index, ""))
+            if values.setdefault("interface", _interface(word, index)) != word:
+                raise BadValue(f"`{word}` is a second name for the interface", word=index, code="extra-words")
 
     def write(self, value: VirtualMac) -> str:
         words = [] if value.interface is None else ["name", words_of(value.interface)]
