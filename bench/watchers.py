@@ -34,7 +34,8 @@ def with_watchdog(files: list[Path], changed: Callable[[], None]) -> None:
 
     class Handler(FileSystemEventHandler):
         def on_any_event(self, event: object) -> None:
-            loop.call_soon_threadsafe(changed)
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(changed)
 
     loop, observer = asyncio.get_running_loop(), Observer()
     for file in files:
