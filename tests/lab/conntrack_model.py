@@ -151,7 +151,7 @@ class Conntrack:
     async def read_all(self):
         yield self._describe(entry for entry in self.all() if entry.state == ESTABLISHED)
 
-    def find(self, size, ends):
+    def find(self, size, ends, attempts_too=False):
         return self._describe(filter(None, map(self.lookup, decode_ends(size, ends))))
 
     def _describe(self, entries):

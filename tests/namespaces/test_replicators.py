@@ -705,6 +705,20 @@ def test_the_newer_of_two_copies_wins_on_both_nodes(pair, newer):
     equal(lambda: list(map(held, pair)), [decode_records(4, records(3))] * 2, within=TIMEOUT, what="copies")
 
 
+@pytest.mark.parametrize("method", ["add", "compare"])
+@pytest.mark.parametrize("translation", ["", "--dst-nat 10.3.0.9"])
+def test_an_unanswered_syn_yields_only_to_a_later_connection(pair, method, translation):
+    """The client has repeated it by another node. Its entry would take the packets that move back."""
+    node = pair[0]
+    syn = "conntrack -I -p tcp -s 10.1.0.2 -d 192.0.2.10 --sport 1024 --dport 80 -t 120 --state SYN_SENT"
+    node.namespace.output(f"{syn} {translation}".split())
+    node.start()
+    for stamp, stays in ((node.stamp, True), (time.monotonic() + 1, False)):
+        node.namespace.call(getattr(node.replicator._keeper, method), 4, {records(1): stamp})
+        assert ("SYN_SENT" in node.namespace.output(["conntrack", "-L", "-d", "192.0.2.10"])) == stays
+    assert held(node) == ([records(1)] if method == "add" else [])
+
+
 def test_a_large_table_of_ipv6_is_copied(pair):
     first, second = pair
     first.settings = replace(first.settings, services=((VIP * 4, 6, 80),))

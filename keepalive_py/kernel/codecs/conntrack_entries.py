@@ -31,23 +31,27 @@ PROTOCOLS: Final = frozenset(map(int, Protocol))
 DETAILS: Final = struct.Struct("!IIBBQ")  # status, timeout, both flags, start
 
 # A connection; the seconds until it expires; the flags of TCP for the client's and the server's direction;
-# its start in ns since 1970; the values of LABEL. Those that an entry lacks are 0.
-Row = tuple[Record, int, int, int, int, int, float]
+# its start in ns since 1970; the values of LABEL. Those that an entry lacks are 0. The last says whether it
+# is translated and was established.
+Row = tuple[Record, int, int, int, int, int, float, bool]
 
 
-def decode_entries(entries: Iterable[bytes | memoryview], states: Container[int]) -> Iterator[Row]:
+def decode_entries(
+    entries: Iterable[bytes | memoryview], states: Container[int], *, attempts_too: bool = False
+) -> Iterator[Row]:
     """Take the attributes of entries. Yield the connections that were established, are translated and have
-    one of these states, in any order."""
+    one of these states, in any order. With `attempts_too`, only the state counts."""
     for _, rows in decode_groups([NO_HEADERS + each for each in entries], _find_layout):
         length = len(rows[0]) - DETAILS.size - LABEL.size
         width = SIZES[length] + 2
         virtual, server = slice(1 + width, 1 + 2 * width), slice(1 + 3 * width, 1 + 4 * width)
         for row in rows if rows[0][0] in PROTOCOLS else ():
-            if row[length - 1] in states and row[virtual] != row[server]:
+            if row[length - 1] in states:
                 status, left, client_flags, server_flags, start = DETAILS.unpack_from(row, length)
-                if status & ASSURED:
+                is_session = bool(status & ASSURED) and row[virtual] != row[server]
+                if is_session or attempts_too:
                     expiry, stamp = LABEL.unpack_from(row, -LABEL.size)
-                    yield row[:length], left, client_flags, server_flags, start, expiry, stamp
+                    yield row[:length], left, client_flags, server_flags, start, expiry, stamp, is_session
 
 
 def _find_layout(entry: bytes) -> Layout | None:

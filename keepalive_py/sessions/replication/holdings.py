@@ -53,12 +53,14 @@ class End(NamedTuple):
 
 class Entry(NamedTuple):
     """What the kernel knows of a connection. `is_copy`: no packet has used it here. `last_packet` is up to a
-    second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN."""
+    second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN.
+    `is_attempt`: it was never established, so its source may be forged."""
 
     stamp: float
     is_copy: bool
     last_packet: float = UNKNOWN
     has_ended: bool = False
+    is_attempt: bool = False
 
     def outlives(self, end: End) -> bool:
         return self.last_packet > end.latest
@@ -122,8 +124,8 @@ def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Change
     for record, *ends in zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True):
         stamp, rivals = offered[record], {by_ends[e]: held[by_ends[e]] for e in ends if e in by_ends}
         same = next((rival for rival in rivals if rival[:-1] == record[:-1]), None)
-        if same is None:
-            replaces = _contest(record, stamp, rivals, now, changes) and (keeps or bool(rivals))
+        if same is None or held[same].is_attempt:
+            replaces = _contest(record, stamp, rivals, now, changes)
         elif not is_open(record):
             continue
         elif is_open(same):
@@ -131,21 +133,23 @@ def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Change
         elif not (replaces := stamp > held[same].stamp + STAMP_DELAY) and held[same].has_ended:
             changes.ended[ends[1]] = _end_of(held[same], stamp, now)
         if replaces:
-            changes.delete += extract_ends(rivals) or ends
+            changes.delete += extract_ends(rivals)
             changes.create[record] = stamp
     return changes
 
 
 def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes: Changes) -> bool:
-    """Return whether a connection replaces those with other translations that have its ends."""
-    if not rivals:  # an entry that is not established: a flow that never lasted, or a handshake
-        wins = record[0] == Protocol.UDP
-    elif stamp == UNKNOWN:  # after a FIN, the other side can go on sending for a long time
+    """Return whether a connection replaces the other entries that have its ends."""
+    sessions = {rival: entry for rival, entry in rivals.items() if not entry.is_attempt}
+    if record[0] == Protocol.UDP:  # a datagram that came before the copy has made an entry of its own
+        rivals = sessions
+    if stamp == UNKNOWN:  # after a FIN, the other side can go on sending for a long time
         wins = is_open(record) and all(
-            rival[-1] in CLOSED_STATES or (not is_open(rival) and entry.last_packet < now - ACK_TIME)
+            rival[-1] in CLOSED_STATES
+            or (rival[-1] in HALF_CLOSED_STATES and entry.last_packet < now - ACK_TIME)
             for rival, entry in rivals.items()
         )
-    elif newer := {rival: each.stamp for rival, each in rivals.items() if each.stamp > stamp + CLOCK_ERROR}:
+    elif newer := {rival: each.stamp for rival, each in sessions.items() if each.stamp > stamp + CLOCK_ERROR}:
         changes.newer |= newer if is_open(record) else {}
         return False
     else:

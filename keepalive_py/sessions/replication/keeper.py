@@ -63,9 +63,9 @@ class Keeper:
         taken, refused = self._create(size, offered)
         created = len(offered) - len(taken) - len(refused)
         if taken:
-            held = self.table.find(size, b"".join(extract_ends(taken)))
+            held = self.table.find(size, b"".join(extract_ends(taken)), attempts_too=True)
             strangers = [record for record in taken if record not in held]
-            held |= self.table.find(size, b"".join(extract_server_ends(strangers)))
+            held |= self.table.find(size, b"".join(extract_server_ends(strangers)), attempts_too=True)
             changes = self._merge(size, {record: offered[record] for record in taken}, held, keeps=True)
             failed = list(chain(*self._create(size, changes.create)))
             created += len(changes.create) - len(failed)
@@ -76,7 +76,7 @@ class Keeper:
     def compare(self, size: int, offered: Stamped) -> None:
         """Take connections of which this node needs no copy."""
         offered = self._exclude_ended(offered, math.inf)
-        if held := self.table.find(size, b"".join(extract_ends(offered))):
+        if held := self.table.find(size, b"".join(extract_ends(offered)), attempts_too=True):
             self._merge(size, offered, held, keeps=False)
 
     def _exclude_ended(self, offered: Stamped, before: float) -> Stamped:

@@ -171,12 +171,12 @@ class ConnectionTable:
             await asyncio.sleep(0)
         yield self._describe(decode_entries(batch, OPEN_STATES), asked_at)
 
-    def find(self, size: int, ends: bytes) -> dict[Record, Entry]:
+    def find(self, size: int, ends: bytes, *, attempts_too: bool = False) -> dict[Record, Entry]:
         """Return the connections to which packets with these ends belong. Raises ValueError, KeyError if the
         ends are malformed."""
         answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
         entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
-        return self._describe(decode_entries(entries, range(256)), self.now())
+        return self._describe(decode_entries(entries, range(256), attempts_too=attempts_too), self.now())
 
     def _describe(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
         """A packet sets the timeout anew, so a copy is an entry that still expires when its label says. The
@@ -184,10 +184,10 @@ class ConnectionTable:
         than the reading, or a last packet would seem to follow its end."""
         held, timeouts, epoch = {}, self.timeouts, self.now() - time.time()
         earliest, latest = now - EXPIRY_ERROR, self.now() + EXPIRY_ERROR
-        for record, left, client_flags, server_flags, start, expiry, label in rows:
+        for record, left, client_flags, server_flags, start, expiry, label, is_session in rows:
             state, stamp, is_tcp = record[-1], label or UNKNOWN, record[0] == socket.IPPROTO_TCP
             has_ended = state in CLOSED_STATES or (state != ESTABLISHED and bool(server_flags & CLOSE_INIT))
-            is_unused = state == ESTABLISHED and not (client_flags | server_flags) & ACK_SEEN
+            is_unused = is_session and state == ESTABLISHED and not (client_flags | server_flags) & ACK_SEEN
             if (expiry and earliest < expiry - left < latest) or (is_unused and left <= timeouts.copy):
                 held[record] = Entry(stamp, True, UNKNOWN, has_ended)
                 continue
@@ -196,7 +196,7 @@ class ConnectionTable:
                 stamp = epoch + start / 1e9
             elif stamp == UNKNOWN and is_tcp:  # any time in its life is later than the last use of its ports
                 stamp = last_packet - 1
-            held[record] = Entry(stamp, False, last_packet, has_ended)
+            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session)
         return held
 
     def create(

@@ -28,7 +28,7 @@ if __name__ == "__main__":
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=1, help="systems side by side, which share the count")
     parser.add_argument("--only", nargs="+", default=(), choices=[each.__name__ for each in OPERATIONS])
-    parser.add_argument("--keep", metavar="DIRECTORY", help="save the logs of the nodes")
+    parser.add_argument("--keep", metavar="DIRECTORY", help="save the nodes' logs and conntrack events")
     arguments = parser.parse_args()
     isolate()
     with ProcessPoolExecutor(arguments.jobs) as pool:

@@ -74,6 +74,8 @@ class Site(contextlib.ExitStack):
         for machine in (self.client, *self.switch.values()):
             machine.shell(HASH_HEADERS)
             machine.namespace.call(self._watch_routes, machine.namespace)
+        for node in self.node.values():
+            self._log_entries(node)
         self.client.shell("sysctl -q net.ipv4.fib_multipath_hash_seed=1 || true")  # since Linux 6.11
         for number, server in self.server.items():
             server.write(f"{UNITS}/register.service", REGISTER % number)
@@ -85,6 +87,12 @@ class Site(contextlib.ExitStack):
         changes.bind((0, LINKS_AND_ROUTES))
         space.loop.add_reader(changes, lambda: changes.recv(1) and self.moves.append(time.time()))
         self.callback(space.call, space.loop.remove_reader, changes)
+
+    def _log_entries(self, node):
+        command = ["conntrack", "-E", "-o", "timestamp", "-s", "198.51.100.0/24"]
+        with open(self.directory / f"{node.name}.conntrack", "w") as log:
+            process = node.namespace.call(subprocess.Popen, command, stdout=log, stderr=log)
+        self.callback(self.enter_context(process).kill)
 
     def _adapt(self, script):
         options = f"s/^DAEMON_ARGS=./&--log-console --dataplane {self.dataplane} /"
