@@ -61,16 +61,24 @@ class InitLine(Kind):
     name: str = "[number] [overwrite]"
 
     def parse(self, line: LogicalLine) -> tuple[int, bool]:
-        value, overwrite = 0, False
-        for index, word in enumerate(line.words[1:], 1):
-            if word.text == "overwrite":
+        """As in keepalived, an invalid word does not cost the others."""
+        value, overwrite, errors = 0, False, []
+        for index, word in enumerate(line.texts[1:], 1):
+            if word == "overwrite":
                 overwrite = True
-            elif word.text[:1].isdigit() or word.text[:1] in "+-":
-                value = Integer(-(2**31), 2**31 - 1).read(word.text, index)
+            elif word[:1].isdigit() or word[:1] in "+-":
+                try:
+                    value = Integer(-(2**31), 2**31 - 1, fallback=0).read(word, index)
+                except BadValue as bad:
+                    value = bad.used
+                    errors.append(bad)
             else:
-                raise BadValue(
-                    f"`{word.text}` is not an option of init_file", expected="overwrite", word=index
+                errors.append(
+                    BadValue(f"`{word}` is not an option of init_file", expected="overwrite", word=index)
                 )
+        if errors:
+            errors[0].used = value, overwrite
+            raise errors[0]
         if abs(value) > WEIGHT_LIMIT:
             raise BadValue(f"{value} is outside -{WEIGHT_LIMIT}..{WEIGHT_LIMIT}", used=(value, overwrite))
         return value, overwrite

@@ -88,7 +88,7 @@ class Writer:
         self.random, self.has_lvs, self.is_old = random.Random(seed), has_lvs(seed), is_old
         self.choose = self.random.choice
         self.sloppiness = self.choose((0, 0.05, 0.15))
-        self.number, self.is_ipv6 = 0, False
+        self.number, self.is_ipv6, self.has_group = 0, False, False
         self.defs = self.some("global_defs", 0.04, "vrrp_garp_master_delay")
         self.defs += [self.line("global_defs", "vrrp_version", "3")] if self.chance(0.7) else []
         self.defs += (
@@ -138,7 +138,10 @@ class Writer:
         return " ".join(words) + (self.choose(ends) if self.chance(self.sloppiness / 2) else "")
 
     def command(self) -> str:
-        return f"/run/bin/{self.choose(list(BROKEN_SCRIPTS))}" if self.chance(0.25) else TEST
+        name = self.choose(list(BROKEN_SCRIPTS)) if self.chance(0.25) else ""
+        # keepalived does not report the FAULT of the other members if a script fails from the start.
+        is_avoided = self.has_group and name in ("crlf-env", "no-first-line")
+        return f"/run/bin/{name}" if name and not is_avoided else TEST
 
     def some(self, path: str, share: float, *usual: str) -> list[str]:
         """Return lines for the keywords `usual`, and for a share of the others."""
@@ -196,7 +199,7 @@ class Writer:
 
     def group(self, members: int) -> str:
         """Its script is not that of the members: keepalived 2.4.3 may never start them then."""
-        self.number = 9
+        self.number, self.has_group = 9, True
         names = "".join(f"I{number}{self.choose((' ', chr(10)))}" for number in range(1, members + 1))
         lines = [f"group {{\n{names.strip()}\n}}", *self.some("vrrp_sync_group", 0.2), *self.trackers("G")]
         return self.block("vrrp_sync_group both", lines)

@@ -161,7 +161,7 @@ OBSOLETE = {
 # Lines that a block loses if it or global_defs has the first pattern and not the second.
 DIFFERENT_ON_PURPOSE = [
     ("state .?MASTER", "$^", "nopreempt|preempt_delay"),
-    ("script /run/bin", "$^", "init_fail"),
+    ("script /run/bin/(crlf-env|no-first)", "$^", "init_fail"),
     ("strict", "$^", "unicast_peer"),
     ("v3_checksum_as_v2", "$^", r"unicast_peer {\n.?172.*\n.?172"),
     ("virtual_server group", "$^", "persistence_granularity"),

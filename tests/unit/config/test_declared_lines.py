@@ -179,3 +179,12 @@ def test_a_vmac_stays_in_spite_of_an_invalid_option(option):
     answer = loaded(f"vrrp_instance a {{\nuse_vmac own {option}\n}}\n")
     assert answer.config.vrrp_instances["a"].virtual_mac.interface == "own"
     assert answer.diagnostics[0].subject.line == 2
+
+
+def test_an_invalid_word_leaves_the_initial_value_and_the_earlier_hops():
+    config = loaded(
+        "track_file f {\nfile /f\ninit_file 2 overwrite more\n}\n"
+        "static_routes {\n10.0.0.0/8 nexthop via 192.0.2.1 nexthop via 192.0.2.2/24\n}\n"
+    ).config
+    assert (config.track_files["f"].init_value, config.track_files["f"].init_overwrite) == (2, True)
+    assert [str(hop.gateway) for hop in config.static_routes[0].next_hops] == ["192.0.2.1"]

@@ -96,8 +96,14 @@ class _RouteReader:
     def read(self) -> VirtualRoute:
         options = self.options
         while options.advance():
-            if not (self._read_route_option() or self._read_metric() or self._read_flag()):
-                self._read_destination()
+            try:
+                if not (self._read_route_option() or self._read_metric() or self._read_flag()):
+                    self._read_destination()
+            except BadValue as bad:
+                if not self.hops or "or" in options.line.texts or bad.code == "missing-parameter":
+                    raise
+                options.report(bad.summary, "the next hops before it are used, as in keepalived")
+                break
         if not self.has_destination:
             raise BadValue("the route has no destination", word=0, expected="a prefix or `default`")
         if "expires" in self.attributes and self.values.get("family") is not Family.INET6:
