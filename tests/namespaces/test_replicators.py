@@ -719,6 +719,17 @@ def test_an_unanswered_syn_yields_only_to_a_later_connection(pair, method, trans
     assert held(node) == ([records(1)] if method == "add" else [])
 
 
+@pytest.mark.parametrize("as_server", [False, True])
+def test_a_copy_replaces_the_entry_that_a_packet_has_made_without_the_rules(pair, outside, as_server):
+    buddy, node = pair
+    buddy.namespace.output(["nft", f"flush chain inet {rules.NAME} prerouting"])
+    send(outside, 1024, 1000, ACK, as_server=as_server)
+    eventually(lambda: "=1024 " in buddy.namespace.output(["conntrack", "-L"]), within=TIMEOUT, what="it")
+    node.add(records(1))
+    connect(pair)
+    assert held(buddy) == [records(1)]
+
+
 def test_a_large_table_of_ipv6_is_copied(pair):
     first, second = pair
     first.settings = replace(first.settings, services=((VIP * 4, 6, 80),))

@@ -25,6 +25,7 @@ from keepalive_py.net import Protocol
 
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
+OPENING_STATES: Final = frozenset(map(TCP_STATES.index, ("SYN_SENT", "SYN_RECV")))
 HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_WAIT")))
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
@@ -141,8 +142,8 @@ def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Change
 def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes: Changes) -> bool:
     """Return whether a connection replaces the other entries that have its ends."""
     sessions = {rival: entry for rival, entry in rivals.items() if not entry.is_attempt}
-    if record[0] == Protocol.UDP:  # a datagram that came before the copy has made an entry of its own
-        rivals = sessions
+    # Any other attempt than a handshake comes from a packet of this connection that was here before its copy.
+    rivals = sessions | {rival: entry for rival, entry in rivals.items() if rival[-1] in OPENING_STATES}
     if stamp == UNKNOWN:  # after a FIN, the other side can go on sending for a long time
         wins = is_open(record) and all(
             rival[-1] in CLOSED_STATES
