@@ -48,7 +48,7 @@ RIGHT = [
     (80, check("HTTP_GET", check("url", "path /health?full", "regex ^ok"))),
     (80, check("TCP_CHECK")),
     (80, check("PING_CHECK")),
-    (80, check("MISC_CHECK", f"misc_path {ETC}/pass.sh")),
+    (80, check("MISC_CHECK", f"misc_path {ETC}/pass.sh", "misc_timeout 2")),
     (80, check("PYTHON_CHECK", f"call {ETC}/good.py:check")),
     (443, check("SSL_GET", URL)),
     (443, check("SSL_GET", URL, "tls_verify", f"tls_ca {ETC}/ca.pem", "sni_name server.test")),
