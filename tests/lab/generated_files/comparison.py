@@ -30,7 +30,7 @@ ONLY_KEEPALIVED = (
 )
 ONLY_HERE = r".*: own address |eth\d up: gratuitous "
 ON_THE_WAY = re.compile(r"[^:\n]*: (FIFO|script|gratuitous|resignation) ")
-BOTH = r"stop: sysctl "
+BOTH = r"stop: sysctl |(?!start).*: hashed clients "  # a server that returns gets its old place only here
 
 
 def is_intended(step: str, key: str, in_theirs: bool, in_ours: bool) -> bool:

@@ -155,6 +155,9 @@ class Writer:
                 names.append(name)
         names += [name for name in names if self.slips() and path and not re.search("(src|dst)_ip", name)]
         lines = [self.line(path, name) for name in names]
+        if self.is_old:  # it keeps an address that is there twice
+            for line in [line for line in lines if line.startswith("virtual_ipaddress ")][1:]:
+                lines.remove(line)
         return lines + [line for line in OBSOLETE.get(path.rpartition("/")[2], ()) if self.slips()]
 
     def block(self, head: str, lines: Iterable[str], inner: Iterable[str] = ()) -> str:
