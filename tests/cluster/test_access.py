@@ -113,6 +113,7 @@ async def test_a_jwt_is_renewed_when_roles_change_and_register_needs_only_its_po
     monkeypatch.setenv("ETCD_AUTH_TOKEN", token)
     monkeypatch.setenv("ETCD_BCRYPT_COST", "4")
     (tmp_path / "password").write_text(PASSWORD)
+    (tmp_path / "password").chmod(0o600)
     etcd, root = Etcd(tmp_path), f"--user=root:{PASSWORD}"
     block = Cluster(endpoints=tuple(etcd.urls), user="root", password_file=str(tmp_path / "password"))
     gateway = Gateway(block)
@@ -145,3 +146,11 @@ def register(block, pool):
         line = process.stdout.readline()
         process.terminate()
     return line
+
+
+async def test_a_password_file_as_editors_save_it(block: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "password").write_text(f"\ufeff{PASSWORD}\r\n")
+    await put(block)
+    (tmp_path / "password").write_text(f"{PASSWORD} \n")
+    with pytest.raises(EtcdError, match="ends with a blank"):
+        await put(block)

@@ -7,6 +7,8 @@ import asyncio
 import signal
 import sys
 
+import structlog
+
 from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cluster.etcd import EtcdClient
 from keepalive_py.cluster.gateway import Gateway
@@ -73,6 +75,7 @@ def run(args: argparse.Namespace) -> int:
         user=args.user, password_file=args.password_file,
     )  # fmt: skip
     check_access(block)
+    structlog.configure(logger_factory=lambda *_: structlog.PrintLogger(sys.stderr))  # scripts read stdout
     name = f"{SERVERS}{args.pool}/{args.server}"
     asyncio.run(register(block, name, args.weight, args.lease, removes=args.remove))
     return 0
