@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -34,8 +35,8 @@ def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -
 
 
 def new_losses(before: Sequence[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
-    """Return the losses of `after` that `before` does not have. An invalid number may change, if its block
-    gets the same value from it as before."""
+    """Return the losses of `after` that `before` does not have. The digits of an invalid number may change,
+    if its block gets the same value from it as before."""
     effects = {_effect(each) for each in before if each.code == "bad-number" and _is_habit(each)}
     new = new_diagnostics(_losses(before), _losses(after))
     return [each for each in new if _effect(each) not in effects]
@@ -46,7 +47,8 @@ def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
 
 
 def _effect(diagnostic: Diagnostic) -> tuple[object, ...]:
-    return (diagnostic.code, diagnostic.context_title, diagnostic.keyword, diagnostic.notes)
+    mistake = re.sub("[0-9]+", "", diagnostic.summary)
+    return (mistake, diagnostic.context_title, diagnostic.keyword, diagnostic.notes)
 
 
 def _with_omitted(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:

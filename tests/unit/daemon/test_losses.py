@@ -74,6 +74,7 @@ def test_a_loss_is_refused(refusal, old, new, why):
 
 def test_a_number_that_did_not_count_may_change(refusal):
     assert refusal(TEXT.replace("100", "100;"), TEXT.replace("100", "110;")) == ""
+    assert "`high`" in refusal(TEXT.replace("100", "100;"), TEXT.replace("100", "high"))
 
 
 def test_a_second_server_with_the_same_bad_port_is_a_new_loss(refusal):
