@@ -30,7 +30,7 @@ ONLY_KEEPALIVED = (
 )
 ONLY_HERE = r".*: own address |eth\d up: gratuitous "
 ON_THE_WAY = re.compile(r"[^:\n]*: (FIFO|script|gratuitous|resignation) ")
-BOTH = r"stop: sysctl |(?!start).*: hashed clients "  # a server that returns gets its old place only here
+BOTH = r"stop: sysctl "
 
 
 def is_intended(step: str, key: str, in_theirs: bool, in_ours: bool) -> bool:
@@ -141,6 +141,10 @@ def _lasting_differences(nodes: tuple[Node, Node], step: str) -> list[str]:
             node.ask()
         _wait(nodes, TICK if end is None else 2.0)
         theirs, ours = (node.facts() for node in nodes)
+        if "Adding service" in (nodes[0].home / "log").read_text(errors="replace"):
+            # A server that enters late gets its place of the file only here, so the order does not count.
+            for facts in (theirs, ours):
+                facts |= {key: sorted(facts[key]) for key in facts if key.startswith("hashed clients")}
         found = [
             f"{key}: keepalived {theirs.get(key)!r}, here {ours.get(key)!r}"
             for key in sorted({*theirs, *ours})
