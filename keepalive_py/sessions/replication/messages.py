@@ -64,6 +64,7 @@ class Kind(enum.IntEnum):
     WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE, and with a body stamps
     REFUSED = 21  # answer to COPY and OPENED: ends of those that are not in the table
     CLOCK = 22  # answer to PING: its time, and that of this node
+    BUSY = 23  # this node is alive, but has not reached the next PING yet
 
 
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:

@@ -108,7 +108,7 @@ class Peer:
         """Queue messages. They are lost if the member is not connected."""
         if self._writer is None or self._writer.is_closing():
             return
-        self._writer.writelines(messages)
+        self._writer.write(b"".join(messages))
         if self._writer.transport.get_write_buffer_size() > MAX_QUEUED:
             self._writer.transport.abort()
 

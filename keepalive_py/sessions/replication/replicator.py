@@ -58,6 +58,7 @@ MIN_COMPARE_INTERVAL, COMPARE_INTERVAL = 10.0, 30.0  # s
 MIN_COMPARE_DUTY_CYCLE, MAX_COMPARE_DUTY_CYCLE = 0.001, 0.01
 SETTLE_TIME: Final = 5.0  # s: a routine comparison leaves younger connections to their events
 MAX_BUSY_TIME: Final = 0.02  # s after which other tasks get turns: a member without pongs counts as dead
+BACKLOG_POLL_INTERVAL: Final = 0.05  # s
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
 RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
@@ -85,13 +86,14 @@ class Replicator:
             self._journal.note([ends], End.after(at, at))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._compare = asyncio.Event()
-        self._server = ReplicationServer(settings, listening, self._keeper, self.counters, self._compare.set)
+        self._server = ReplicationServer(settings, listening, self._keeper, self.counters, self._on_compare)
         self._virtual = {address for address, _, _ in settings.services}
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
         self._refused: set[Ends] = set()  # by a member that should keep them
         self._used = self._copies = 0  # connections that are used here, and copies for others
         self._must_copy_all = False
+        self._audience: set[Peer] = set()  # the members that the next comparison is for
         self._copying = Condition()
         self._peers = [
             Peer(address, settings, connecting, table.now, self._on_entries, self._on_member_change)
@@ -134,6 +136,7 @@ class Replicator:
         self._copied_at = math.inf
         self._must_copy_all = True
         self._compare.set()
+        self._audience.update(self._peers)
         self._journal.note_gap(self._table.now())
         self._sender.broadcast([encode(Kind.COMPARE)])
 
@@ -226,7 +229,7 @@ class Replicator:
         if keeper.ended or keeper.newer:
             ended, newer, keeper.ended, keeper.newer = keeper.ended, keeper.newer, {}, {}
             self._sender.report(group_reports(ended))
-            self._sender.show(newer)
+            self._sender.show(newer, self._peers)
         for report in self._journal.take(now):
             self._sender.report_late(report)
             keeper.forget(report)
@@ -240,7 +243,7 @@ class Replicator:
     def _copy(self, stamped: Stamped, *, are_new: bool = False) -> None:
         self.counters["copied"] += len(stamped)
         if stamped:
-            self._sender.copy(stamped, are_new=are_new)
+            self._sender.copy(stamped, self._peers, are_new=are_new)
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
         """For a member without stamps, a connection with a packet in the last second counts as new."""
@@ -260,7 +263,12 @@ class Replicator:
         self._copied_at, self._must_copy_all = math.inf, True
         self._compare.set()
         if changed.is_connected:
+            self._audience.add(changed)
             self._sender.catch_up(changed)
+
+    def _on_compare(self, member: str) -> None:
+        self._audience.update([peer for peer in self._peers if peer.address == member] or self._peers)
+        self._compare.set()
 
     async def _compare_repeatedly(self) -> None:
         """Send all connections when something may have been missed, and as a routine: the larger the table,
@@ -272,10 +280,11 @@ class Replicator:
                     await self._compare.wait()
             newest = math.inf if self._compare.is_set() else self._table.now() - SETTLE_TIME
             copies_too, self._must_copy_all = self._must_copy_all, False
+            audience, self._audience = self._audience if self._compare.is_set() else set(self._peers), set()
             self._compare.clear()
             started = time.thread_time()
             try:
-                await self._send_table(newest, copies_too=copies_too)
+                await self._send_table(audience, newest, copies_too=copies_too)
                 self._copying.clear()
             except (KeepaliveError, OSError) as error:
                 problem = Problem(
@@ -284,12 +293,24 @@ class Replicator:
                 self._copying.report(problem, f"Session replication: {error}; trying again")
                 await asyncio.sleep(1)
                 self._must_copy_all = True
+                self._audience |= audience
                 self._compare.set()
             cost = time.thread_time() - started
             interval = min(cost / MIN_COMPARE_DUTY_CYCLE, COMPARE_INTERVAL)
             interval = max(interval, cost / MAX_COMPARE_DUTY_CYCLE, MIN_COMPARE_INTERVAL)
+            await self._wait_for_backlog()
 
-    async def _send_table(self, newest: float, *, copies_too: bool) -> None:
+    async def _wait_for_backlog(self) -> None:
+        """Tables must not pile up at a member that is slow."""
+        sent_at = self._table.now()
+        for peer in self._peers:
+            peer.ping()
+        for _ in range(round(MIN_COMPARE_INTERVAL / BACKLOG_POLL_INTERVAL)):
+            if all(peer.confirmed_at >= sent_at for peer in self._peers if peer.is_connected):
+                return
+            await asyncio.sleep(BACKLOG_POLL_INTERVAL)
+
+    async def _send_table(self, audience: set[Peer], newest: float, *, copies_too: bool) -> None:
         """Send the entries with stamps up to `newest`, and count all. Without `copies_too` copies are only
         compared, since they would renew each other for ever."""
         buddy, count, copy_count = self._sender.buddy, 0, 0
@@ -304,14 +325,16 @@ class Replicator:
                 due |= self._keeper.find_open(extract_ends(young))
             kept = dict(self._keeper.select_current(due))
             if not copies_too:
-                self._sender.show({record: kept.pop(record) for record in list(kept) if due[record].is_copy})
-            self._copy(kept)
+                self._sender.show(
+                    {record: kept.pop(record) for record in list(kept) if due[record].is_copy}, audience
+                )
+            self.counters["copied"] += len(kept)
+            self._sender.copy(kept, audience, are_new=False)
             for peer in self._peers:
                 await peer.drain()
         self._used, self._copies = count - copy_count, copy_count
         if copies_too and buddy is not None and not self._must_copy_all:
             self._copied_at = self._table.now()
-            buddy.ping()
 
     async def _retry_repeatedly(self) -> None:
         """Send refused copies again, unless they have ended. The cause may last, so that is done slowly."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends
 from keepalive_py.sessions.replication import earlier_releases
@@ -41,16 +41,16 @@ class Sender:
             for peer in self._peers:
                 peer.send(listed)
 
-    def copy(self, stamped: Stamped, *, are_new: bool) -> None:
-        """Send connections to the members that keep them, and show them to the others. Members without stamps
-        let those that `are_new` replace any other."""
+    def copy(self, stamped: Stamped, audience: Container[Peer], *, are_new: bool) -> None:
+        """Send connections to the members that keep them, and show them to the others of `audience`.
+        Members without stamps let those that `are_new` replace any other."""
         for size, records in group_records(stamped):
             body, stamps = b"".join(records), list(map(stamped.__getitem__, records))
             offsets = encode_offsets(self._table, self._settings, size, body)
             for peer in self._select(has_stamps=True):
                 if keeps_copies(body[0], is_buddy=peer is self.buddy):
                     peer.send([*offsets, encode_stamps(stamps, peer.offset), encode(Kind.COPY, size, body)])
-                else:
+                elif peer in audience:
                     peer.send([encode_stamps(stamps, peer.offset), encode(Kind.HELD, size, body)])
             for peer in self._select(has_stamps=False):
                 keeps = keeps_copies(body[0], is_buddy=peer is self.buddy)
@@ -60,12 +60,13 @@ class Sender:
                 if keeps:
                     peer.send([*offsets, encode(kind, size, body)])
 
-    def show(self, stamped: Stamped) -> None:
-        """Have the members compare these connections with their own."""
+    def show(self, stamped: Stamped, audience: Container[Peer]) -> None:
+        """Have these members compare the connections with their own."""
         for size, records in group_records(stamped):
             message, stamps = encode(Kind.HELD, size, b"".join(records)), [stamped[each] for each in records]
             for peer in self._select(has_stamps=True):
-                peer.send([encode_stamps(stamps, peer.offset), message])
+                if peer in audience:
+                    peer.send([encode_stamps(stamps, peer.offset), message])
 
     def report(self, reports: Iterable[Report]) -> None:
         """Tell all members of ends, this node too: any of them may have an entry."""
@@ -77,7 +78,7 @@ class Sender:
                     end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
                     queued.append(encode(Kind.OVER, size, end + body))
         for peer, queued in messages.items():
-            peer.send([b"".join(queued)])
+            peer.send(queued)
 
     def report_late(self, report: Report) -> None:
         """Tell the members without stamps of a report that has lingered."""

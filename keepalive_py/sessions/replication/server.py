@@ -32,7 +32,7 @@ from keepalive_py.sessions.replication.messages import (
     encode_records,
 )
 from keepalive_py.sessions.replication.offsets import encode_connections
-from keepalive_py.sessions.replication.peer import read_messages
+from keepalive_py.sessions.replication.peer import PING_INTERVAL, read_messages
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
@@ -41,7 +41,8 @@ IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does 
 
 
 class ReplicationServer:
-    """Counts in `counters` what it received and answered. `on_compare` has to send all connections."""
+    """Counts in `counters` what it received and answered. `on_compare` has to show a member all
+    connections."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class ReplicationServer:
         tls: ssl.SSLContext | None,
         keeper: Keeper,
         counters: Counter[str],
-        on_compare: Callable[[], None],
+        on_compare: Callable[[str], None],
     ) -> None:
         self._settings = settings
         self._tls = tls
@@ -78,17 +79,24 @@ class ReplicationServer:
         answers: set[asyncio.Task[None]] = set()
         pools = Condition()  # a member connects anew when its settings change
         self._writers.append(writer)
+        clock = asyncio.get_running_loop().time
+        answered_at = clock()
         try:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
                 async for kind, size, body, stamps in read_messages(reader):
-                    timeout.reschedule(asyncio.get_running_loop().time() + IDLE_TIMEOUT)
+                    timeout.reschedule(clock() + IDLE_TIMEOUT)
                     if kind == Kind.HELLO and not self._check_hello(member, size, body, pools):
                         return
                     if kind == Kind.SEND_OURS:
                         addresses = decode_addresses(size, body)
                         answers.add(asyncio.create_task(self._send_entries_of(addresses, size, writer)))
+                    elif kind == Kind.COMPARE:
+                        self._on_compare(member)
                     else:
-                        writer.writelines(self._answer(kind, size, body, stamps))
+                        answer = b"".join(self._answer(kind, size, body, stamps))
+                        if answer or clock() > answered_at + PING_INTERVAL:
+                            writer.write(answer or encode(Kind.BUSY))
+                            answered_at = clock()
                         await writer.drain()
                         await asyncio.sleep(0)  # `drain` does not, and many messages may have been received
         except OSError:  # also TimeoutError
@@ -145,8 +153,6 @@ class ReplicationServer:
             self._keeper.journal.add(Report(decode_ends(size, body[END.size :]), End(*times), is_certain))
         elif kind == Kind.LOST:
             self._keeper.renew(size, body)
-        elif kind == Kind.COMPARE:
-            self._on_compare()
         elif kind in earlier_releases.REPORTS:
             self._keeper.forget(earlier_releases.decode_report(kind, size, body, now))
         return ()

@@ -219,6 +219,22 @@ def test_a_short_connection_that_a_comparison_has_copied_is_forgotten(delay):
     simulate(0, history)
 
 
+def test_a_member_with_a_backlog_does_not_count_as_dead():
+    """Each loss would have all tables sent again, which adds to the backlog."""
+
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        (stream,) = (each for each in buddy.replicator._server._writers if each.ends[1] == owner.address)
+        stream.drain = lambda: asyncio.sleep(0.3)  # for each message
+        for _ in range(20):
+            owner.replicator._copy_again(extract_server_ends([record]))
+        for _ in range(80):
+            await asyncio.sleep(0.1)
+            assert owner.replicator.status().buddy == buddy.address
+
+    simulate(0, history)
+
+
 def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
