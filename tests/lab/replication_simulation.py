@@ -89,6 +89,8 @@ class Loop(asyncio.BaseEventLoop):
     def call_soon(self, callback, *args, context=None):
         return self.call_at(self.now, callback, *args, context=context)
 
+    call_soon_threadsafe = call_soon
+
     def _run_once(self):
         self.now, _, callback, args, context = heapq.heappop(self._calls)
         if callback:
