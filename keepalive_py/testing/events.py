@@ -9,7 +9,7 @@ from typing import Final
 from keepalive_py.aliases.names import EVENT_KINDS
 from keepalive_py.aliases.python import word
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.health.events import CheckEvent, Event, ServerEvent
+from keepalive_py.health.events import CheckEvent, CheckFailed, Event, ServerEvent
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import kind
 from keepalive_py.health.messages.names import vs_name
@@ -47,6 +47,7 @@ class RecordedEvent:
     state: str = ""
     address: str = ""
     full_service: str = field(default="", compare=False, repr=False)
+    detail: str = field(default="", compare=False, repr=False)  # of a failed check
     number: int = field(default_factory=NUMBERS.__next__, compare=False, repr=False)
 
     def __str__(self) -> str:
@@ -55,7 +56,9 @@ class RecordedEvent:
             return f"{start}{self.kind:16} {self.text}"
         subject = f"{self.server} of {self.service}" if self.server else self.service
         check = f"  {self.check}" if self.check else ""
-        return f"{start}{self.kind:16} {self.reason:12} {subject}{check}"
+        return f"{start}{self.kind:16} {self.reason:12} {subject}{check}" + (
+            self.detail and f": {self.detail}"
+        )
 
 
 def recorded_event(event: Event, start_time: float, node: str) -> RecordedEvent:
@@ -70,6 +73,7 @@ def recorded_event(event: Event, start_time: float, node: str) -> RecordedEvent:
         event_messages.log_line(event) or "",
         node,
         full_service=service_name(vs),
+        detail=event.verdict.detail if isinstance(event, CheckFailed) else "",
     )
 
 

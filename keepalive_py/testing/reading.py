@@ -62,7 +62,9 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
         text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
         if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
             text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
-        raise ConfigError(text)
+        raise ConfigError(
+            text if why else f"{text}\nThe daemon would start with this loss; `strict=False` accepts it."
+        )
     if strict:
         warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
         warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))

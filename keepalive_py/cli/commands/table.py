@@ -144,4 +144,6 @@ def counters_as_json(counters: Counters) -> dict[str, int]:
     return {name: getattr(counters, name) for name in Counters.__slots__}
 
 
-COMMAND = Command("table", "show the IPVS table of the kernel, with local addresses", arguments, run)
+COMMAND = Command(
+    "table", "show the services and servers in the kernel, with local addresses", arguments, run
+)

@@ -303,7 +303,7 @@ COMMANDS = (
     ),
     Command(
         "undrain",
-        "remove the override of a real server, a virtual address or the node",
+        "end the drain or other override of a real server, a virtual address or the node",
         target_arguments,
         asking(delete),
     ),
@@ -315,7 +315,7 @@ COMMANDS = (
     ),
     Command(
         "enable",
-        "remove the override of a real server, as `undrain SERVER` does",
+        "put a disabled real server back, as `undrain SERVER` does",
         server_arguments,
         asking(delete),
     ),
