@@ -67,5 +67,10 @@ def test_equal_files_hash_alike_after_reloads_and_failures(chain, scheduler):
     if "ipvs" in chain.daemon.options:
         chain.node.sysctl("net.ipv4.vs.expire_nodest_conn", 1)
         chain.run(pool(80, "cba"))
-        assert ("lvs_sched mh" in chain.problems().get("hash_order", "")) == (scheduler == "sh")
+        equal(
+            lambda: "lvs_sched mh" in chain.problems().get("hash_order", ""),
+            scheduler == "sh",
+            within=10,
+            what="the problem",
+        )
         assert {each: ask(each) for each in held} == held
