@@ -166,7 +166,8 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         and first_set(instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert),
         owner_ignores_adverts=strict
         or first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts),
-        tracks_own_interface=not instance.dont_track_primary,
+        tracks_own_interface=not instance.dont_track_primary
+        or any(each.is_tracked and each.interface == instance.interface for each in instance.virtual_routes),
         trackers=tuple(_trackers(instance, group, config)),
         startup_delay=defs.vrrp_startup_delay,
     )

@@ -208,7 +208,9 @@ class Writer:
         return self.block("vrrp_sync_group both", lines)
 
     def script(self, name: str) -> str:
-        lines = [f"script {self.command()}", *self.some("vrrp_script", 0.3, "timeout")]
+        """Each script has its own turn to fail: the order of two results at one time is open."""
+        command = self.command().replace("HOME/good", "HOME/group" if name == "G" else "HOME/good")
+        lines = [f"script {command}", *self.some("vrrp_script", 0.3, "timeout")]
         return self.block(f"vrrp_script {name}", lines)
 
     # ------------------------------------------------------------ LVS
@@ -274,6 +276,7 @@ class Writer:
         """Fail each tracker in turn."""
         turns = [
             ("HOME/good", "script fails", "script passes"),
+            ("HOME/group", "script fails group", "script passes group"),
             ("HOME/number", f"file {self.choose((1, 3, -2))}", "file 0"),
             ("eth2", "eth2 down", "eth2 up"),
             ("TCP_CHECK", "servers refuse", "servers accept"),

@@ -47,7 +47,7 @@ class Node:
         self.has_lvs = "virtual_server" in text
         self.home.mkdir()
         (self.home / "conf").write_text(text.replace("HOME", str(self.home)))
-        for file in ("good", "notes"):
+        for file in ("good", "group", "notes"):
             (self.home / file).touch()
         self._write_number("0")
         os.mkfifo(self.home / "fifo", 0o600)
@@ -108,10 +108,10 @@ class Node:
                 self._start()
             case ["stop"]:
                 os.kill(self.pid, signal.SIGTERM)
-            case ["script", "fails"]:
-                (self.home / "good").unlink()
-            case ["script", "passes"]:
-                (self.home / "good").touch()
+            case ["script", "fails", *group]:
+                (self.home / ("group" if group else "good")).unlink()
+            case ["script", "passes", *group]:
+                (self.home / ("group" if group else "good")).touch()
             case ["file", number]:
                 self._write_number(number)
             case ["servers", "refuse"]:

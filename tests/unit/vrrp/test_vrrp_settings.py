@@ -11,6 +11,7 @@ from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.authentication import Authentication
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.peers import UnicastPeer
+from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.blocks.vrrp.tracking import TrackedName
@@ -147,3 +148,11 @@ def test_the_source_only_tells_apart_instances_with_one_number(
         for each in (before, after)
     )
     assert match_routers(old, new) == former
+
+
+@pytest.mark.parametrize(
+    ("link", "is_tracked", "tracks"), [("eth0", True, True), ("eth0", False, False), (None, True, False)]
+)
+def test_a_route_tracks_its_interface_in_spite_of_dont_track_primary(link, is_tracked, tracks):
+    route = VirtualRoute(text="", interface=link, is_tracked=is_tracked)
+    assert router(dont_track_primary=True, virtual_routes=(route,)).tracks_own_interface == tracks

@@ -376,7 +376,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         doc="Multicast group of the adverts.",
     )
     dont_track_primary: bool = keyword(
-        "dont_track_primary", Flag(), default=False, doc="Ignore the state of the interface."
+        "dont_track_primary",
+        Flag(),
+        default=False,
+        doc="Ignore the state of the interface, unless a virtual route without `no_track` names it.",
     )
     down_timer_adverts: int | None = keyword(
         "down_timer_adverts",
