@@ -138,6 +138,8 @@ def python_names():
         if isinstance(value, enum.EnumType):
             yield from (f"python {name}.{member}" for member in value.__members__)
             continue
+        if inspect.isclass(value) and issubclass(value, Exception):
+            continue  # tests only catch it
         if callable(value) and name != "Daemon":  # only the kit creates a daemon
             yield from parameter_names(name, value)
         for member in dir(value) if inspect.isclass(value) else ():

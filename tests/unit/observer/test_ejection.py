@@ -93,5 +93,5 @@ async def test_the_kit_refuses_what_it_cannot_simulate(mock_daemon):
     lb = await mock_daemon(pool([A, B]))
     with pytest.raises(LookupError, match=B):
         lb.fail_clients(C)
-    with pytest.raises(ValueError, match="not digest"):
+    with pytest.raises(ValueError, match="digest; possible: refused"):
         lb.fail_clients(A, "digest")
