@@ -53,10 +53,10 @@ def loaded(
 
 def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> LoadedConfig:
     """Raises ConfigError if the daemon would not start, and with `strict` for an error that loses something
-    or a missing include. Another loss that `-t` accepts is a warning: tests with such files exist."""
+    or an include that the checkout lacks. Another loss that `-t` accepts is a warning."""
     ready = loaded(options, checkout=checkout)
     why = start_obstacle(options, ready)
-    refused = [each for each in ready.losses if each.severity is Severity.ERROR or "include" in each.code]
+    refused = [each for each in ready.losses if each.severity is Severity.ERROR or _is_about_checkout(each)]
     if why or (strict and refused):
         shown = [each for each in ready.diagnostics if each in refused or (why and each in ready.errors)]
         text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
@@ -69,6 +69,10 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
         warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
         warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))
     return ready
+
+
+def _is_about_checkout(loss: Diagnostic) -> bool:
+    return loss.code.startswith("include") and CONFIG_DIRECTORY in loss.summary
 
 
 def vetted(
