@@ -89,7 +89,7 @@ class FileMessages(CheckMessages):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileCheck(CheckConfig):
-    """The FILE_CHECK block. `weight` and `reverse` default to those of the track_file."""
+    """The FILE_CHECK block. Without a line `weight`, it has `weight` and `reverse` of the track_file."""
 
     KIND: ClassVar[str] = "FILE_CHECK"
     SUMMARY: ClassVar[str] = "Follow the number in a track_file."
@@ -124,9 +124,9 @@ class FileCheck(CheckConfig):
         if declared is None:
             summary = f"track_file `{name}` is not declared before this virtual_server"
             return draft.refuse("unknown-track-file", summary, "the check is ignored", field="track_file")
-        weight, reverse = values.get("weight_line", (declared.weight, None))
+        weight, reverse = values.get("weight_line", (declared.weight, declared.reverse))
         values["weight"] = weight
-        values["reverse"] = declared.reverse if reverse is None else reverse
+        values["reverse"] = bool(reverse)
         return None
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:

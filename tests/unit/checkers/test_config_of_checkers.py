@@ -152,7 +152,12 @@ def test_a_reply_may_be_required_without_bytes(line: str, reply: object) -> None
 
 @pytest.mark.parametrize(
     ("line", "weight", "reverse"),
-    [("", 2, True), ("weight 3", 3, True), ("weight 3 noreverse", 3, False), ("weight -3 reverse", -3, True)],
+    [
+        ("", 2, True),
+        ("weight 3", 3, False),
+        ("weight 3 noreverse", 3, False),
+        ("weight -3 reverse", -3, True),
+    ],
 )
 def test_what_a_file_check_does_not_say_its_track_file_does(line: str, weight: int, reverse: bool) -> None:
     (check,) = checks(f"FILE_CHECK {{\ntrack_file load\n{line}\n}}")
