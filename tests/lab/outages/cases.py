@@ -166,7 +166,7 @@ def of_output(site, thing):
 
     def give():
         start[0] = len(site.log())
-        shell(f"rm {path.parent}; mkdir {path.parent}; touch -d @0 {path.parent}")
+        shell(f"rm {path.parent}; mkdir -p {path.parent}; touch -d @0 {path.parent}")
         if thing.keyword == "file" and had_run:  # `init_file` is for the start
             path.write_text("0")
         had_run.append(True)
