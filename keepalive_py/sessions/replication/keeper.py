@@ -6,9 +6,10 @@ The methods raise ValueError, KeyError or struct.error for a malformed message.
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from itertools import chain
+from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
     Ends,
@@ -32,6 +33,8 @@ from keepalive_py.sessions.replication.messages import join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
 
+SYN_RETRY_TIME: Final = 5.0  # s within which a client repeats its SYN
+
 
 class Keeper:
     """Collects what the members have to be told: the `ended` connections that one of them holds, the `newer`
@@ -53,6 +56,7 @@ class Keeper:
         self._local = local
         self._pending = pending
         self._counters = counters
+        self._vacated: deque[tuple[float, set[Record]]] = deque()  # deleted for a SYN at this time
 
     # ------------------------------------------------------------ connections of members
 
@@ -60,6 +64,8 @@ class Keeper:
         """Keep copies. Return how many were created, and the connections that this node still lacks.
         `is_needed`: a packet waits for them, which may be the last of its connection."""
         offered = self._exclude_ended(offered, self.table.now() - LINGER_TIME if is_needed else math.inf)
+        if self._vacated and not is_needed:
+            offered = self._exclude_vacated(offered)
         taken, refused = self._create(size, offered)
         created = len(offered) - len(taken) - len(refused)
         if taken:
@@ -91,6 +97,20 @@ class Keeper:
                 if end.latest < before:
                     del current[record]
         return current
+
+    def _exclude_vacated(self, offered: Stamped) -> Stamped:
+        """A member's stale entry must not take the port back before the client's next SYN."""
+        self._expire_vacated()
+        current = dict(offered)
+        for at, records in self._vacated:
+            for record in records.intersection(current):
+                if current[record] <= at:
+                    del current[record]
+        return current
+
+    def _expire_vacated(self) -> None:
+        while self._vacated and self._vacated[0][0] < self.table.now() - SYN_RETRY_TIME:
+            self._vacated.popleft()
 
     def _create(self, size: int, copies: Stamped) -> tuple[list[Record], list[Record]]:
         return self.table.create(size, b"".join(copies), list(copies.values()))
@@ -140,8 +160,11 @@ class Keeper:
         the local address is another node's, so that entry has to go."""
         guests = self._select_guests(ends)
         self.stamp(set(ends) - guests, at)
-        idle = self._look_up(guests).items()
-        self._delete(extract_server_ends([r for r, entry in idle if entry.last_packet <= at - LINGER_TIME]))
+        held = self._look_up(guests)
+        if idle := {record for record in held if held[record].last_packet <= at - LINGER_TIME}:
+            self._delete(extract_server_ends(idle))
+            self._expire_vacated()
+            self._vacated.append((at, idle))
 
     def stamp(self, ends: Iterable[Ends], at: float) -> None:
         """Note that these connections have begun at this time."""

@@ -250,6 +250,33 @@ def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
     simulate(0, history)
 
 
+def test_a_comparison_leaves_the_port_free_for_a_client_that_repeats_its_syn():
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        buddy.kernel.reopened += extract_server_ends([record])
+        for _ in range(4):
+            await asyncio.sleep(0.5)
+            owner.replicator.start_over()
+            await asyncio.sleep(0.5)
+            assert buddy.kernel.all() == []
+        await asyncio.sleep(12)  # no SYN has followed, so the first may have been forged
+        assert buddy.kernel.all()
+
+    simulate(0, history)
+
+
+def test_a_connection_that_moves_right_after_a_forged_syn_is_fetched():
+    async def history(world):
+        _, buddy, record = await open_one_connection(world)
+        buddy.kernel.reopened += extract_server_ends([record])
+        await asyncio.sleep(0.5)
+        assert not buddy.kernel.forward(*extract_ends([record]))
+        await asyncio.sleep(0.2)
+        assert buddy.kernel.forward(*extract_ends([record])) == record[:-1]
+
+    simulate(0, history)
+
+
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
