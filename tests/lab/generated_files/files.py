@@ -241,6 +241,8 @@ class Writer:
         servers = [self.server(each) for each in range(1, self.choose((2, 3, 4)))]
         text = self.block(f"virtual_server {head}", lines, servers)
         text = text.replace("{\n", "{\ndelay_loop 2\n", 1)  # the default is a minute
+        if all(re.search('(?m)^weight "?0', each) for each in servers) and "FILE_CHECK" in text:
+            text = re.sub('(?m)^(weight "?)0', r"\g<1>1", text)  # keepalived would never gain its quorum
         if head.startswith("group"):
             members = [f"{address} 80", self.choose((f"{address} 443", f"{address}-3 8080"))]
             return self.block(f"virtual_server_group V{number}", members) + "\n" + text
