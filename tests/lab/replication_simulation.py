@@ -321,6 +321,8 @@ class World:
         if translation != connection.translation:
             if translation and is_young:  # it has met the last use of its port
                 connection.may_be_lost = Excuse.MOVED_YOUNG
+            if translation and translation.startswith(ends):  # that server does not know the connection
+                self.forward(*extract_server_ends([translation + bytes(1)]), "RST")
             how = "sends it astray" if translation else "does not find it"
             raise Violation(f"{connection} is lost: {self.node_of(ends).address} {how}")
         if now() > connection.began + FORGET_TIME:  # no entry of the port's last use has carried it
