@@ -48,6 +48,7 @@ RETRANSMISSIONS = (
 )  # s; then a packet passes, and its sender gets a reset
 SETTLE_TIME = 8.0  # s after a disturbance
 REPORT_TIME = 0.25  # s until the members know of an end
+BLUR_TIME = 0.3  # s within which the order of events on two nodes is unknown
 
 
 class Excuse(enum.Enum):
@@ -59,6 +60,7 @@ class Excuse(enum.Enum):
     NO_END = "left: it was lost, and has no end"
     WITNESS_DIED = "left: the only node that saw its end died at once"
     RESET_UNKNOWN = "left: its reset met a node that could not fetch it"
+    END_MISTAKEN = "left: it moved and ended at once, in an entry of its port's last use"
 
 
 class Violation(AssertionError):
@@ -229,6 +231,10 @@ class World:
         if translation and (flag == "RST" or (flag and not translation.startswith(ends))):
             connection = self.users[translation]
             connection.witness, connection.closed_at = node.address, now()
+            if node.address != connection.home and now() < connection.began + BLUR_TIME:
+                stamp = node.kernel.lookup(ends).stamp - node.kernel.skew
+                if stamp < connection.began - BLUR_TIME:
+                    connection.may_be_left = Excuse.END_MISTAKEN
         return translation
 
     # ------------------------------------------------------------ clients
