@@ -113,7 +113,7 @@ def check_lines(check: Row, paint: Colorizer) -> Iterator[str]:
         yield f"     {progress}, then it is up"
     if check["failures"]:
         failures = pluralize(check["failures"], "failure")
-        yield f"     {failures} in a row, down after more than {check['retry']}"
+        yield f"     {failures} in a row, down after {check['retry'] + 1}"
 
 
 COMMANDS = (
