@@ -1,6 +1,7 @@
 """The verdicts of the doctor, of the status and of VRRP against real clients, with the nftables dataplane."""
 
 import socket
+import time
 from contextlib import closing, suppress
 from ipaddress import ip_address
 
@@ -68,6 +69,13 @@ def test_a_node_without_its_required_default_route_gives_up_the_address(tmp_path
         pair.node.ip("route del default")
         pair.wait_master(pair.partner)
         assert (pair.ask(), pair.critical_problems()) == (True, ["no_route_to_client"])
+        pair.daemon.reload_and_wait()
+        assert (pair.masters(), pair.critical_problems()) == ([pair.partner], ["no_route_to_client"])
+        pair.daemon.stop()
+        pair.daemon.start_and_wait()
+        for _ in range(30):  # longer than an election
+            assert (pair.masters(), pair.ask()) == ([pair.partner], True)
+            time.sleep(0.1)
         pair.node.ip("route add default via 10.2.0.254")
         pair.wait_master(pair.node)
         assert pair.ask()
