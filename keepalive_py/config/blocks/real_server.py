@@ -36,16 +36,23 @@ from keepalive_py.config.schema.value_types import (
     Switch,
     Text,
     Word,
+    first_address,
     read_address,
 )
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint
 
-__all__ = ["CHECK_DEFAULTS", "INHERITED", "RealServer", "ServerHead"]
+__all__ = ["CHECK_DEFAULTS", "INHERITED", "RealServer", "ServerHead", "read_port"]
 
 MAX_WEIGHT: Final = 2**31 - 1
 NO_BLOCKS: Final[Mapping[str, Any]] = {}
 PORT: Final = Integer(0, 65535)
+LENIENT_PORT: Final = Integer(0, 65535, lenient=True)
+
+
+def read_port(text: str, word: int) -> int:
+    """Read a port; raise BadValue. As in keepalived, `80;` is used as 80, but `0x50` not as all ports."""
+    return (LENIENT_PORT if "1" <= text.lstrip("0")[:1] <= "9" else PORT).read(text, word)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +66,8 @@ class ServerHead(Kind):
         address, port = line.text(1), line.text(2)
         if address is None:
             raise MissingValue(line.keyword, "an IP address")
-        number = 0 if port is None else PORT.read(port, 2)
+        with used_as(lambda used: Endpoint(first_address(address), used)):
+            number = 0 if port is None else read_port(port, 2)
         with used_as(lambda used: Endpoint(used, number)):
             return Endpoint(read_address(address), number)
 

@@ -10,6 +10,7 @@ import re
 from ipaddress import IPv4Address
 from typing import Any, Final
 
+from keepalive_py.config.blocks.real_server import read_port
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, used_as
@@ -137,8 +138,10 @@ class MemberLine(Kind):
             return self._fwmark(line)
         addresses = read_range(line.words[0].text)
         port = line.text(1)
-        number = PORT.read(port, 1) if port is not None else 0
-        if int(addresses.last) - int(addresses.first) < MAX_SERVICES:
+        fits = int(addresses.last) - int(addresses.first) < MAX_SERVICES
+        with used_as(lambda used: GroupMember(addresses, used, where=line.span)):
+            number = 0 if port is None else read_port(port, 1) if fits else PORT.read(port, 1)
+        if fits:
             return GroupMember(addresses, number, where=line.span)
         fewer = AddressRange(addresses.first, addresses.first + (MAX_SERVICES - 1))
         raise BadValue(

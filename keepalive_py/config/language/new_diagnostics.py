@@ -20,6 +20,7 @@ HABITS: Final = frozenset({
     "bad-number", "bad-value", "unknown-choice", "ports-differ", "port-zero", "fwmark-port",
     "fwmark-protocol", "ops", "ops-fullnat", "fwmark-suspend", "cut-value", "bad-option",
 })  # fmt: skip
+HEADS: Final = frozenset({"virtual_server", "real_server", "backup_real_server"})
 
 
 def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
@@ -63,7 +64,8 @@ def _with_omitted(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
 
 def _is_habit(diagnostic: Diagnostic) -> bool:
     hides_word = diagnostic.code == "unknown-keyword" and not diagnostic.summary.startswith("`")
-    is_more_than_a_line = diagnostic.omitted or BLOCK_LEFT_OUT in diagnostic.notes
+    has_wrong_port = diagnostic.code == "bad-number" and diagnostic.keyword in HEADS and diagnostic.is_loss
+    is_more_than_a_line = diagnostic.omitted or BLOCK_LEFT_OUT in diagnostic.notes or has_wrong_port
     return diagnostic.code in HABITS and not hides_word and not is_more_than_a_line
 
 

@@ -147,7 +147,8 @@ class HostPort(Kind):
                 f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
             )
         port = line.text(2)
-        return host, 25 if port is None else Integer(1, 65535).read(port, 2)
+        with used_as(lambda used: (host, used)):
+            return host, 25 if port is None else Integer(1, 65535, lenient=True).read(port, 2)
 
     def write(self, value: tuple[str, int]) -> str:
         host, port = value

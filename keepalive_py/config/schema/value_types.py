@@ -355,19 +355,24 @@ def literal_address(text: str, word: int = 1) -> Address:
     )
 
 
+def first_address(text: str, word: int = 1) -> Address:
+    """Return the address with which a range or prefix begins; raise BadValue."""
+    return literal_address(text.split("/")[0].split("-")[0], word)
+
+
 def read_address(text: str, word: int = 1) -> Address:
     """Read an address; raise BadValue. Of a range or prefix (`A-5`, `A/24`) the first address is used, as in
     keepalived."""
-    literal = text.split("/")[0].split("-")[0]
-    if literal == text:
-        return literal_address(text, word)
+    address = first_address(text, word)
+    if "/" not in text and "-" not in text:
+        return address
     raise BadValue(
         f"`{text}` is one address here, not several",
         word=word,
         code="ignored-range",
         exit_class=None,
-        used=literal_address(literal, word),
-        notes=(f"{literal} is used, as in keepalived",),
+        used=address,
+        notes=(f"{address} is used, as in keepalived",),
     )
 
 

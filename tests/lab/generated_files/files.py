@@ -223,18 +223,24 @@ class Writer:
         }
         return self.block(kind, needs.get(kind, []) + self.some(f"virtual_server/real_server/{kind}", 0.1))
 
+    def port(self, number: int) -> str:
+        """Return a port or mark for the head of a block."""
+        return f"{number}{self.choose(TAILS)}" if self.slips() else str(number)
+
     def server(self, number: int) -> str:
         address = f"fd02::{self.number}:{number}" if self.is_ipv6 else f"127.1.{self.number}.{number}"
         checks = [self.check() for _ in range(self.choose((0, 1, 1, 1, 2)))]
         lines = self.some("virtual_server/real_server", 0.1)
         address += self.choose(RANGES) if self.slips() else ""
-        return self.block(f"real_server {address} {self.choose((80, 80, 81))}", lines, checks)
+        return self.block(f"real_server {address} {self.port(self.choose((80, 80, 81)))}", lines, checks)
 
     def service(self, number: int) -> str:
         self.number, self.is_ipv6 = number, self.chance(0.2)
         address = f"fd01::{number}" if self.is_ipv6 else f"10.1.{number}.1"
         written = address + (self.choose(RANGES) if self.slips() else "")
-        head = self.choose((f"{written} 80",) * 3 + (f"fwmark {number}", f"group V{number}"))
+        head = self.choose(
+            (f"{written} {self.port(80)}",) * 3 + (f"fwmark {self.port(number)}", f"group V{number}")
+        )
         lines = self.some("virtual_server", 0.08, "lb_algo", "lb_kind", "protocol")
         if head.startswith("fwmark") and self.chance(0.5):
             lines.append(self.line("virtual_server", "ip_family", "inet6" if self.is_ipv6 else "inet"))
@@ -244,7 +250,7 @@ class Writer:
         if all(re.search('(?m)^weight "?0', each) for each in servers) and "FILE_CHECK" in text:
             text = re.sub('(?m)^(weight "?)0', r"\g<1>1", text)  # keepalived would never gain its quorum
         if head.startswith("group"):
-            members = [f"{address} 80", self.choose((f"{address} 443", f"{address}-3 8080"))]
+            members = [f"{address} {self.port(80)}", self.choose((f"{address} 443", f"{address}-3 8080"))]
             return self.block(f"virtual_server_group V{number}", members) + "\n" + text
         return text
 

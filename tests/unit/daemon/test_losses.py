@@ -42,6 +42,7 @@ def refusal(tmp_path):
         ("priority 100", "priority 100;"),
         ("advert_int 1", "advert_int 1;"),
         ("weight 3", "weight 4;"),
+        ("10.0.0.1 80", "10.0.0.1 80;"),
         ("BACKUP", "SLAVE"),
         ("12345678", "123456789"),
         ("/24", "/24;"),
@@ -63,6 +64,8 @@ def test_an_error_that_loses_nothing_is_refused_only_with_strict(refusal, edit):
         ("advert_int 1", "track_script {\nnone\n}", "there is no vrrp_script `none`"),
         ("BACKUP", "master", "not a state"),
         ("10.0.0.1", "10.0.0.300", "not an IP address"),
+        ("10.0.0.1 80", "10.0.0.1 8O", "`8O` is not a number"),
+        ("delay_loop 6", "sorry_server 10.0.0.9 80-89", "`80-89` is not a number"),
         ("protocol TCP", "", "the running TCP service would be lost"),
         ("real_server", "backup_real_server", "has no real servers"),
         (SERVER + "}", "", "missing at the end"),
@@ -77,9 +80,33 @@ def test_a_number_that_did_not_count_may_change(refusal):
     assert "`high`" in refusal(TEXT.replace("100", "100;"), TEXT.replace("100", "high"))
 
 
-def test_a_second_server_with_the_same_bad_port_is_a_new_loss(refusal):
-    bad = SERVER.replace("80", "8o")
-    assert "`8o`" in refusal(TEXT.replace(SERVER, SERVER + bad), TEXT.replace(SERVER, bad + bad))
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("10.0.0.1 80", "10.0.0.1 PORT"),
+        ("10.0.0.1 80", "10.0.0.1/24 PORT"),
+        ("192.0.2.1 80", "192.0.2.1 PORT"),
+        ("delay_loop 6", "sorry_server 10.0.0.9 PORT"),
+        ("router_id a", "smtp_server 10.0.0.9 PORT"),
+        (
+            "virtual_server 192.0.2.1 80",
+            "virtual_server_group g {\n192.0.2.1 PORT\n}\nvirtual_server group g",
+        ),
+    ],
+)
+def test_a_port_is_its_leading_digits_unless_they_are_0(tmp_path, old, new):
+    def read(port):
+        (tmp_path / "lb.conf").write_text(TEXT.replace(old, new.replace("PORT", port)))
+        return load(Options(config_file=str(tmp_path / "lb.conf"))).config
+
+    assert read("81;") == read("81,") == read("81") != read("82")
+    assert read("0x51") == read("high")
+
+
+@pytest.mark.parametrize("port", ["8o", "o8"])
+def test_a_second_server_with_the_same_bad_port_is_a_new_loss(refusal, port):
+    bad, other = SERVER.replace("80", port), SERVER.replace(".1 80", f".2 {port}")
+    assert f"`{port}`" in refusal(TEXT.replace(SERVER, SERVER + other), TEXT.replace(SERVER, bad + other))
 
 
 def test_a_loss_is_found_behind_many_harmless_lines(refusal):
