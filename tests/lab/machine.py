@@ -195,8 +195,9 @@ def build_module(kernel: Kernel, source: Path, place: Path) -> Path:
 
 def run(kernel: Kernel, initramfs: Path, limit: float) -> str:
     """What the console said until the machine went off, or the limit in seconds passed."""
+    # With a thread for each processor, one can run stale code while the kernel patches itself, and panic.
     command = [
-        "qemu-system-x86_64", "-accel", "tcg", "-cpu", "max", "-m", "768M", "-smp", "2",
+        "qemu-system-x86_64", "-accel", "tcg,thread=single", "-cpu", "max", "-m", "768M", "-smp", "2",
         "-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio", "-no-reboot",
         "-kernel", str(kernel.image), "-initrd", str(initramfs),
         "-append", "console=ttyS0 quiet panic=-1 random.trust_cpu=on mitigations=off nokaslr tsc=reliable",
