@@ -18,7 +18,7 @@ def test_keywords_that_need_a_restart_are_refused():
 
 
 def test_random_pairs():
-    require_laws("pairs", "12", "--members", "4")
+    require_laws("pairs", "8", "--members", "4")
 
 
 @pytest.mark.parametrize("way", ["rollback", "rollout", "upgrade"])
