@@ -199,17 +199,20 @@ class Replicator:
             ended = self._journal.look_up(opened)  # their starts in the kernel may precede these times
             self._keeper.stamp((ends for ends in ended if ended[ends].latest > before - LINGER_TIME), now)
         if any(events):
-            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2), opened)
+            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2), opened, reopened)
         return has_overflowed
 
-    def _report_ends(self, events: Events, end: End, opened: set[Ends]) -> None:
+    def _report_ends(self, events: Events, end: End, opened: set[Ends], reopened: list[Ends]) -> None:
         reports = [
             Report(self._pending.drop(events.closed), end, is_certain=True, is_own=True),
             Report(self._pending.drop(events.abandoned), end, is_own=True),
         ]
         # A member has these although they have begun in this batch. If one is open, the end came first.
-        if brief := opened.intersection(chain(*(report.ends for report in reports))):
-            brief.difference_update(extract_server_ends(self._keeper.find_open(brief)))
+        begun = opened.union(reopened) if reopened else opened
+        if both := begun.intersection(chain(*(report.ends for report in reports))):
+            alive = extract_server_ends(self._keeper.find_open(both))
+            self._keeper.missing += alive
+            brief = (both & opened).difference(alive)
             reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
         for timeout, ends in events.expired:
             reports.append(Report(ends, End(end.earliest - timeout, end.latest - timeout), is_own=True))

@@ -277,6 +277,27 @@ def test_a_connection_that_moves_right_after_a_forged_syn_is_fetched():
     simulate(0, history)
 
 
+@pytest.mark.parametrize("delay", [0, 0.2])
+@pytest.mark.parametrize("end", ["abandoned", "closed"])
+def test_a_connection_that_has_reset_the_last_one_in_its_handshake_is_copied(end, delay):
+    """The server still had that one. The kernel may report SYN and reset a batch later than the begin."""
+
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        await asyncio.sleep(2.05)
+        owner.kernel.open(record[:-1])
+        ends = owner.kernel.read_reopened()
+        await asyncio.sleep(delay)
+        owner.kernel.reopened += ends
+        getattr(owner.kernel._events, end).extend(ends)
+        for _ in range(50):
+            await asyncio.sleep(0.1)
+            assert owner.kernel.all()
+            assert buddy.kernel.all()
+
+    simulate(0, history)
+
+
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
