@@ -298,6 +298,21 @@ def test_a_connection_that_has_reset_the_last_one_in_its_handshake_is_copied(end
     simulate(0, history)
 
 
+@pytest.mark.parametrize("absence", [15, 45, 110])
+def test_a_reset_of_the_client_is_reported_by_a_daemon_that_returns_late(absence):
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        assert buddy.kernel.forward(*extract_server_ends([record]))
+        await owner.stop()
+        assert owner.kernel.forward(*extract_ends([record]), "RST")
+        await asyncio.sleep(absence)
+        await owner.start()
+        await asyncio.sleep(SETTLE_TIME)
+        assert not any(node.kernel.all() for node in world.nodes)
+
+    simulate(0, history)
+
+
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
