@@ -8,13 +8,14 @@ import contextlib
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain, islice
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import (
     Ends,
+    Record,
     extract_ends,
     extract_server_ends,
     select_destinations,
@@ -382,9 +383,14 @@ class Replicator:
             self.counters["found"] += created
             if peer is not self._sender.buddy:
                 self._copy({record: stamp for record, stamp in found.items() if is_open(record)})
-            self._repeat_resets({*extract_ends(found), *extract_server_ends(found)})
+            self._repeat_resets(found)
+        elif self._resets and self._resets[-1][0] >= self._table.now() - RESET_TIME:
+            # A copy may have come first. An entry in use has refused the reset, and would again.
+            held = self._keeper.find_open(extract_ends(found))
+            self._repeat_resets([record for record in held if held[record].is_copy])
 
-    def _repeat_resets(self, found: set[Ends]) -> None:
+    def _repeat_resets(self, records: Collection[Record]) -> None:
+        found = {*extract_ends(records), *extract_server_ends(records)}
         recent = (resets for at, resets in self._resets if at >= self._table.now() - RESET_TIME)
         try:
             send_resets([(ends, resets.pop(ends)) for resets in recent for ends in resets.keys() & found])

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 from lab.conntrack_model import ESTABLISHED, Conntrack, now
-from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Violation, describe, simulate
+from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Connection, Violation, describe, simulate
 
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.sessions.replication import holdings, sender
@@ -309,6 +309,21 @@ def test_a_reset_of_the_client_is_reported_by_a_daemon_that_returns_late(absence
         await owner.start()
         await asyncio.sleep(SETTLE_TIME)
         assert not any(node.kernel.all() for node in world.nodes)
+
+    simulate(0, history)
+
+
+def test_a_reset_is_passed_on_if_a_copy_arrives_before_the_answer_to_its_question():
+    async def history(world):
+        _, buddy, record = await open_one_connection(world)
+        (copy,) = buddy.kernel.all()
+        world.node_of = lambda _: buddy
+        world.users[copy.translation] = Connection(2000, 0)
+        buddy.kernel.delete(4, *extract_ends([record]))
+        assert not buddy.kernel.forward(*extract_ends([record]), "RST")
+        buddy.kernel.create(4, copy.record, [copy.stamp])
+        await asyncio.sleep(LINGER_TIME + 1)
+        assert not [each for node in world.nodes for each in node.kernel.all() if each.state == ESTABLISHED]
 
     simulate(0, history)
 
