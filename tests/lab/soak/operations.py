@@ -118,12 +118,16 @@ def roll_back(turn):
 
 @operation
 def change_local_addresses(turn):
-    """Until the routing daemon has its new file, the answers to added addresses may go to any node."""
-    text, four, eight = turn.node.path(OWN).read_text(), f"-10.200.{turn.n}.4", f"-10.200.{turn.n}.8"
-    turn.node.write(OWN, text.replace(four, eight) if four in text else text.replace(eight, four))
-    turn.ctl("reload")
-    turn.wait_problem("export_mismatch")
-    turn.node.shell("keepalive-ctl render bird >/etc/bird/bird.conf && birdc configure")
+    """Until the routing daemon has its new file, the answers to added addresses may go to any node. The
+    witness changes them back, so that its kernel objects can be compared."""
+    for is_back in (False, True) if turn.n == WITNESS else (False,):
+        if is_back:
+            turn.site.wait(lambda: not turn.site.problems(turn.n), "the new routes")
+        text, four, eight = turn.node.path(OWN).read_text(), f"-10.200.{turn.n}.4", f"-10.200.{turn.n}.8"
+        turn.node.write(OWN, text.replace(four, eight) if four in text else text.replace(eight, four))
+        turn.ctl("reload")
+        turn.wait_problem("export_mismatch")
+        turn.node.shell("keepalive-ctl render bird >/etc/bird/bird.conf && birdc configure")
 
 
 # ------------------------------------------------------------ real servers
