@@ -86,6 +86,10 @@ class Journal:
             self._lingering = [each for each in self._lingering if each.end.latest + LINGER_TIME > now]
         return due
 
+    def recent(self) -> list[Report]:
+        """Return this node's reports that still linger."""
+        return [each for each in self._lingering if each.is_own]
+
     def since(self, time: float) -> dict[Ends, End]:
         return {ends: end for ends, end in (self._ends.old | self._ends.young).items() if end.latest >= time}
 

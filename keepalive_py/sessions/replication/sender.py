@@ -68,11 +68,15 @@ class Sender:
                 if peer in audience:
                     peer.send([encode_stamps(stamps, peer.offset), message])
 
-    def report(self, reports: Iterable[Report]) -> None:
+    def report(self, reports: Sequence[Report]) -> None:
         """Tell all members of ends, this node too: any of them may have an entry."""
-        messages: dict[Peer, list[bytes]] = {peer: [] for peer in self._select(has_stamps=True)}
         for report in reports:
             self._journal.add(report)
+        self._send_ends(reports, self._select(has_stamps=True))
+
+    def _send_ends(self, reports: Iterable[Report], peers: Iterable[Peer]) -> None:
+        messages: dict[Peer, list[bytes]] = {peer: [] for peer in peers}
+        for report in reports:
             for size, body in join_records(report.ends):
                 for peer, queued in messages.items():
                     end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
@@ -88,6 +92,8 @@ class Sender:
     def catch_up(self, peer: Peer) -> None:
         """See to it that a member learns what has ended while it was not connected."""
         if peer.has_stamps:
+            # Copies of these may still be on their way from a third member, and miss the comparison.
+            self._send_ends(self._journal.recent(), [peer])
             peer.send([encode(Kind.COMPARE)])
             return
         for report in group_reports(self._journal.since(peer.away_since - LINGER_TIME)):

@@ -11,7 +11,16 @@ from unittest import mock
 
 import pytest
 from lab.conntrack_model import ESTABLISHED, Conntrack, now
-from lab.replication_simulation import CLIENT, SETTLE_TIME, VIP, Connection, Violation, describe, simulate
+from lab.replication_simulation import (
+    CLIENT,
+    SETTLE_TIME,
+    VIP,
+    Connection,
+    Violation,
+    World,
+    describe,
+    simulate,
+)
 
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.sessions.replication import holdings, sender
@@ -326,6 +335,23 @@ def test_a_reset_is_passed_on_if_a_copy_arrives_before_the_answer_to_its_questio
         assert not [each for node in world.nodes for each in node.kernel.all() if each.state == ESTABLISHED]
 
     simulate(0, history)
+
+
+def test_a_member_that_has_just_missed_an_end_keeps_no_copy_that_was_on_its_way():
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        (copy,) = buddy.kernel.all()
+        await buddy.stop()
+        buddy.kernel.delete(4, *extract_ends([record]))
+        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        await asyncio.sleep(0.5)
+        await buddy.start()
+        await asyncio.sleep(1.2)
+        buddy.replicator._keeper.add(4, {copy.record: copy.stamp})
+        await asyncio.sleep(LINGER_TIME + 1)
+        assert buddy.kernel.all() == []
+
+    simulate(next(seed for seed in itertools.count() if len(World(seed).nodes) == 2), history)
 
 
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
