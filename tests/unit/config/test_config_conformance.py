@@ -149,7 +149,8 @@ def test_the_first_script_counts():
 
 def test_bad_lines_of_a_group_are_skipped():
     members = config("S38").groups["G"].members
-    assert [str(each.addresses) for each in members] == ["10.0.1.0-10.0.1.3", "10.0.0.9"]
+    assert [str(each.addresses) for each in members] == ["10.0.0.1", "10.0.1.0-10.0.1.3", "10.0.0.9"]
+    assert members[0].port == 80  # of `80-90`, as in keepalived
 
 
 def test_a_check_that_is_refused_leaves_the_server():
