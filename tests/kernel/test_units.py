@@ -145,10 +145,14 @@ def test_the_daemon_works_under_the_restrictions_of_its_unit(
     until_noted("nobody", f"up-{topology.address(1)}")
     with Client(topology.client, VIP[4], 80) as client:
         client.wait_servers("rs1", "rs2")
-        systemd.write(f"/tmp/failed-{topology.address(2)}", "")
-        until_served_by(topology, 1, within=LONG)
-        until_noted("nobody", f"down-{topology.address(2)}")
+    assert client.errors() == []
 
+    # Without clients: IPVS drops the packets of a connection whose server has left.
+    systemd.write(f"/tmp/failed-{topology.address(2)}", "")
+    until_served_by(topology, 1, within=LONG)
+    until_noted("nobody", f"down-{topology.address(2)}")
+
+    with Client(topology.client, VIP[4], 80) as client:
         configure(systemd, topology, 1, 2, 3)
         systemd.run("systemctl", "reload", UNIT)
         until_served_by(topology, 1, 3, within=LONG)
