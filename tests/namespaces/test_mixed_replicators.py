@@ -72,7 +72,7 @@ def test_both_get_copies(release, pair, tmp_path):  # noqa: F811
             new.namespace.call(new.table.delete, 4, b"".join(extract_server_ends(ours)))
             end = End(time.monotonic(), time.monotonic())
             new.namespace.call(
-                new.replicator._report_ends, Events(closed=extract_server_ends(ours)), end, set()
+                new.replicator._report_ends, Events(closed=extract_server_ends(ours)), end, set(), []
             )
             equal(lambda: open_ones(old), 10, within=TIMEOUT, what="the ends")
         finally:
