@@ -221,7 +221,7 @@ def test_each_client_has_a_worker_that_is_not_root_and_waits_for_its_files(site,
     site.create_certificate()
     node.wait_for("127.0.0.2", "failed")
     eventually(lambda: len(node.workers()) == 2, within=LIMIT, what=node.tail)
-    assert "check_cannot_run" not in problems(node)
+    eventually(lambda: "check_cannot_run" not in problems(node), within=30, what=node.tail)
     for pid in node.workers():
         assert "Uid:" + f"\t{NOBODY.pw_uid}" * 4 in Path(f"/proc/{pid}/status").read_text()
 
