@@ -97,8 +97,9 @@ class OneNode:
 
     def exported_to(self) -> list[str]:
         """Return the neighbours to which the address is exported."""
-        sessions = self.status().get("sessions", {})
-        return [sessions[name]["neighbour"] for name in self.seen("exported_to") or ()]
+        status = self.status()
+        names = status.get("vips", {}).get(self.vip, {}).get("exported_to") or ()
+        return [status["sessions"][name]["neighbour"] for name in names]
 
     def hops(self) -> str:
         return self.switch.output(["ip", f"-{self.family}", "route", "show", self.vip]).strip()
