@@ -663,6 +663,30 @@ def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pa
         eventually(lambda: not has_it(node) and not has_it(other), within=TIMEOUT, what="the end")
 
 
+@pytest.mark.parametrize("timeout_elsewhere", [120, 7, 6, None])
+def test_a_flow_has_an_entry_on_a_node_that_it_has_left_until_it_ends(pair, timeout_elsewhere):
+    """Nothing reads the entry when it expires, so the kernel does not report that."""
+    flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
+
+    def holders():
+        return [bool(each.namespace.call(each.table.find, 4, *extract_ends([flow]))) for each in pair]
+
+    for member, seconds in zip(pair, (6, timeout_elsewhere), strict=True):
+        member.add(flow)
+        if seconds:
+            with contextlib.closing(member.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
+                kernel.send(changes.prolong(flow, 4, seconds, 1, [member.stamp]))
+    expiry = time.monotonic() + 6
+    connect(pair)
+    if timeout_elsewhere == 120:
+        for delay in (0.1, LINGER_TIME + 1):
+            time.sleep(max(0, expiry + delay - time.monotonic()))
+            assert holders() == [True, True]
+    else:
+        equal(holders, [False, False], within=TIMEOUT, what="the end")
+        assert time.monotonic() > expiry - 0.1
+
+
 @pytest.mark.parametrize("timeout", [30, 450, 600, 3600])
 def test_a_flow_is_no_copy_after_a_datagram_whatever_its_timeout(pair, outside, timeout):
     node = pair[0]

@@ -12,6 +12,7 @@ clean up after a dead node. The members compare their tables now and then, which
 | module | purpose |
 |---|---|
 | `holdings`, `pending`, `journal` | pure: what a node should hold, what is not sent yet, and what has ended |
+| `expiries` | pure: when the flows of UDP that have left this node would lose their entries |
 | `replicator`, `sender`, `keeper` | send the changes of this node, and apply those of others |
 | `peer`, `server`, `messages`, `offsets`, `earlier_releases` | the connections between the members |
 | `table`, `rules`, `resets` | the kernel |

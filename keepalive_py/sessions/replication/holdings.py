@@ -55,13 +55,15 @@ class End(NamedTuple):
 class Entry(NamedTuple):
     """What the kernel knows of a connection. `is_copy`: no packet has used it here. `last_packet` is up to a
     second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN.
-    `is_attempt`: it was never established, so its source may be forged."""
+    `is_attempt`: it was never established, so its source may be forged. `expiry` is up to a second early,
+    and infinite except for a flow of UDP in use."""
 
     stamp: float
     is_copy: bool
     last_packet: float = UNKNOWN
     has_ended: bool = False
     is_attempt: bool = False
+    expiry: float = math.inf
 
     def outlives(self, end: End) -> bool:
         return self.last_packet > end.latest

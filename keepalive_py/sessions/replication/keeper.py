@@ -19,6 +19,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     select_destinations,
 )
 from keepalive_py.sessions.replication import holdings
+from keepalive_py.sessions.replication.expiries import NOTICE_TIME, Expiries
 from keepalive_py.sessions.replication.holdings import (
     CLOSED_STATES,
     UNKNOWN,
@@ -29,7 +30,7 @@ from keepalive_py.sessions.replication.holdings import (
     is_open,
 )
 from keepalive_py.sessions.replication.journal import Journal, Report
-from keepalive_py.sessions.replication.messages import join_records
+from keepalive_py.sessions.replication.messages import group_records, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
 
@@ -53,6 +54,7 @@ class Keeper:
         self.ended: dict[Ends, End] = {}
         self.newer: dict[Record, float] = {}
         self.missing: list[Ends] = []
+        self.expiries = Expiries()
         self._local = local
         self._pending = pending
         self._counters = counters
@@ -176,6 +178,21 @@ class Keeper:
             self.table.restamp(stamped)
 
     # ------------------------------------------------------------ ends
+
+    def retire_flows(self) -> Report | None:
+        """Replace the entries of UDP that are about to expire by copies, and return the end of their flows.
+        The copies last until a member that uses a flow has objected."""
+        if not (due := self.expiries.take(self.table.now())):
+            return None
+        held, now = self._look_up(extract_ends(due)), self.table.now()
+        idle = {each: held.pop(each).stamp for each in list(held) if held[each].expiry <= now + NOTICE_TIME}
+        self.expiries.watch(held)
+        if not idle:
+            return None
+        for size, records in group_records(idle):
+            self.table.delete(size, b"".join(extract_ends(records)))
+            self._create(size, {record: idle[record] for record in records})
+        return Report(extract_server_ends(idle), End.after(max(now, *idle.values()), now + 1), is_own=True)
 
     def forget(self, report: Report) -> None:
         """Delete the entries that a report concerns. Reading an entry costs more than all other work for its

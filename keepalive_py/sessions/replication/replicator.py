@@ -230,6 +230,10 @@ class Replicator:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
         keeper, now = self._keeper, self._table.now()
         self._copy(self._pending.take(now), are_new=True)
+        if retired := keeper.retire_flows():
+            self.counters["ended"] += len(retired.ends)
+            self._sender.report([retired])
+            self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
         if keeper.ended or keeper.newer:
             ended, newer, keeper.ended, keeper.newer = keeper.ended, keeper.newer, {}, {}
             self._sender.report(group_reports(ended))
@@ -327,6 +331,7 @@ class Replicator:
             if newest > lasted:  # a short one may have ended since it was read, and nobody would be told
                 young = [record for record in ours if lasted < held[record].stamp <= newest]
                 due |= self._keeper.find_open(extract_ends(young))
+            self._keeper.expiries.watch(due)
             kept = dict(self._keeper.select_current(due))
             if not copies_too:
                 self._sender.show(

@@ -196,7 +196,8 @@ class ConnectionTable:
                 stamp = epoch + start / 1e9
             elif stamp == UNKNOWN and is_tcp:  # any time in its life is later than the last use of its ports
                 stamp = last_packet - 1
-            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session)
+            expires_at = math.inf if is_tcp or not left else now + left  # a flowtable hides the timeout
+            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session, expires_at)
         return held
 
     def create(
