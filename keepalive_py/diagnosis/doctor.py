@@ -182,7 +182,7 @@ class Doctor:
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
             if self._table and _fits_in_sample(self._dataplane):
-                self._earlier = {each[:5] for each in read_sample(self._dataplane)}
+                self._earlier = {each[:5] for each in read_sample(self._dataplane, copies_too=True)}
         sightings = self._watch(checks, examined)
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)

@@ -27,19 +27,19 @@ Connection = tuple[object, ...]
 Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, with their ports
 
 
-def read_sample(dataplane: str) -> list[Session]:
+def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
     if dataplane == "ipvs":
         with (thread_net() / kernel.CONNECTIONS).open() as lines:
             sessions = list(proc.parse(islice(lines, SAMPLE_SIZE)))
     else:
-        sessions = []
+        sessions, longest_copy = [], kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:  # type: ignore[type-var]
             for view in islice(entries, SAMPLE_SIZE):
                 if flow := conntrack.decode(view, 0):
-                    sessions.append(
-                        Session(*flow, *conntrack.decode_state(view, 0, len(view), flow.protocol))
-                    )
+                    state, timeout = conntrack.decode_state(view, 0, len(view), flow.protocol)
+                    if copies_too or not kernel.is_copy(view, state, timeout, longest_copy):
+                        sessions.append(Session(*flow, state, timeout))
     # An entry without the client's port is a template of persistence.
     return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
 

@@ -15,7 +15,7 @@ from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_
 from keepalive_py.diagnosis.node_checks import NodeChecks, accepting_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
 from keepalive_py.diagnosis.services import TRANSLATED, Server
-from keepalive_py.diagnosis.watch import Connection
+from keepalive_py.diagnosis.watch import Connection, is_held_back
 from keepalive_py.kernel.codecs.nft_rules import Change, Table, change_of, rule_name
 from keepalive_py.kernel.codecs.nft_trace import DROP, Trace
 from keepalive_py.kernel.codecs.nftables import TABLE
@@ -81,6 +81,9 @@ class TraceChecks:
         self._is_located = True
 
     def judge(self) -> Sighting:
+        if is_held_back(self._connection.requests[0]):
+            note = "a SYN waits until session replication has deleted a stale entry of its ports"
+            self._findings.append(passed(Step.CLIENT, note))
         failure = self._failure()
         is_complete = failure is None and self._connection.is_complete
         if is_complete:

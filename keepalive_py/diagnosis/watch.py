@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from keepalive_py.config.blocks import session_replication
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.services import Service
@@ -95,8 +97,14 @@ def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: flo
         tracer.finish()
     seen = connections(tracer.traces.all, services)
     for each in seen:
-        each.is_overdue = tracer.is_complete and time.monotonic() - each.requests[0].seen_at >= timeout
+        began = next((trace.seen_at for trace in each.requests if not is_held_back(trace)), math.inf)
+        each.is_overdue = tracer.is_complete and time.monotonic() - began >= timeout
     return seen
+
+
+def is_held_back(trace: Trace) -> bool:
+    """Return whether session replication has dropped a packet, to put its entry right for the retransmit."""
+    return trace.is_ended_by_rule and trace.events[-1].table == session_replication.TABLE
 
 
 def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:

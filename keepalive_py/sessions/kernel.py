@@ -133,7 +133,7 @@ def tracked(family: Family) -> Iterator[Session]:
             continue
         protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
         state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
-        if state == "ESTABLISHED" and 0 < timeout <= longest_copy and not conntrack.has_seen_packets(view):
+        if is_copy(view, state, timeout, longest_copy):
             continue
         if local == client and local_port == client_port:
             local, local_port = b"", 0
@@ -141,6 +141,11 @@ def tracked(family: Family) -> Iterator[Session]:
             protocol, share(client, client), client_port, share(virtual, virtual), virtual_port,
             share(local, local), local_port, share(server, server), server_port, state, timeout,
         )  # fmt: skip
+
+
+def is_copy(view: memoryview, state: str, timeout: int, longest_copy: int) -> bool:
+    """Return whether an entry is another node's TCP connection, of which no packet has come here."""
+    return state == "ESTABLISHED" and 0 < timeout <= longest_copy and not conntrack.has_seen_packets(view)
 
 
 def entries(

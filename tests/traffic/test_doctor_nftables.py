@@ -1,6 +1,8 @@
 """The diagnosis with the nftables dataplane, and the doctor as a command."""
 
+import socket
 import subprocess
+import threading
 import time
 from collections import Counter
 from contextlib import closing
@@ -9,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from lab import firewall
-from lab.chain import CLIENT, SERVERS, VIP, service
+from lab.chain import CLIENT, LOCAL, SERVERS, VIP, service
 from lab.site import doctor, outcomes
 from lab.visitors import request, visiting
 from strategies import loaded
@@ -18,11 +20,17 @@ from keepalive_py.cli.ctl import main
 from keepalive_py.diagnosis import component
 from keepalive_py.diagnosis.host import sysctl_command
 from keepalive_py.kernel import nft_tracer
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS
 from keepalive_py.kernel.codecs.nft_trace import FIRST_PACKETS, MAX_CONNECTIONS, NEW_PER_SECOND
+from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel.nft_tracer import Tracer
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.sessions.replication import rules
+from keepalive_py.sessions.replication.holdings import ESTABLISHED
+from keepalive_py.sessions.replication.messages import Settings
+from keepalive_py.sessions.replication.table import ConnectionTable
 
 
 def test_a_lost_return_route_is_shown_and_explained(chain, capsys):
@@ -160,3 +168,51 @@ def test_what_cannot_be_examined_is_unknown(tmp_path, capsys, words, text):
     output = capsys.readouterr().out
     assert output.startswith("UNKNOWN: ")
     assert text in output
+
+
+def copy_of(port):
+    """Return a connection of another node."""
+    client, virtual, local, server = map(socket.inet_aton, (CLIENT[4], VIP[4], "10.200.2.1", SERVERS["a"][4]))
+    return RECORDS[4].pack(Protocol.TCP, client, port, virtual, 80, local, port, server, 7000, ESTABLISHED)
+
+
+def test_the_clients_of_another_node_prove_nothing(chain):
+    chain.run(service())
+    chain.node.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)  # as replication does
+    ports, lock = iter(range(1024, 2024)), threading.Lock()
+
+    def receive_copy():
+        with lock:
+            return chain.node.call(table.create, 4, copy_of(next(ports))) == ([], [])
+
+    with closing(chain.node.call(ConnectionTable)) as table, visiting(receive_copy) as created:
+        result = examine(chain, "--wait", "1")
+    assert all(created)
+    assert (result["state"], result["summary"]) == ("unknown", "no client was seen to get through")
+
+
+def test_a_syn_that_waits_for_the_end_of_a_stale_entry_is_no_fault(chain):
+    """No replicator runs, so the entry stays, and the client never gets through."""
+    chain.run(service())
+    virtual, own = map(socket.inet_aton, (VIP[4], LOCAL[4]))
+    services = ((virtual, Protocol.TCP, 80),)
+    settings = Settings("", (), 0, "", "", "", services, (own,), ("10.200.0.0/16",), 0, b"")
+    with (
+        closing(NamedTable(rules.NAME, str(chain.node.path))) as kernel,
+        closing(chain.node.call(ConnectionTable)) as table,
+    ):
+        kernel.keep(rules.table(settings))
+        assert chain.node.call(table.create, 4, copy_of(1024)) == ([], [])
+
+        def connect():
+            with chain.client.call(socket.socket) as each:
+                each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                each.bind((CLIENT[4], 1024))
+                each.settimeout(0.1)
+                return each.connect_ex((VIP[4], 80)) == 0
+
+        with visiting(connect):
+            result = examine(chain, "--wait", "30")
+    assert result["state"] == "unknown", result["summary"]
+    (step,) = (each for each in result["services"][0]["steps"] if each["step"] == "client")
+    assert "a SYN waits until session replication has deleted a stale entry of its ports" in step["notes"]
