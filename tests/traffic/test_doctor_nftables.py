@@ -176,16 +176,21 @@ def copy_of(port):
     return RECORDS[4].pack(Protocol.TCP, client, port, virtual, 80, local, port, server, 7000, ESTABLISHED)
 
 
+def open_table(chain):
+    """Copies have a lifetime only with this setting, which replication makes."""
+    chain.node.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)
+    return closing(chain.node.call(ConnectionTable))
+
+
 def test_the_clients_of_another_node_prove_nothing(chain):
     chain.run(service())
-    chain.node.sysctl("net.netfilter.nf_conntrack_tcp_be_liberal", 1)  # as replication does
     ports, lock = iter(range(1024, 2024)), threading.Lock()
 
     def receive_copy():
         with lock:
             return chain.node.call(table.create, 4, copy_of(next(ports))) == ([], [])
 
-    with closing(chain.node.call(ConnectionTable)) as table, visiting(receive_copy) as created:
+    with open_table(chain) as table, visiting(receive_copy) as created:
         result = examine(chain, "--wait", "1")
     assert all(created)
     assert (result["state"], result["summary"]) == ("unknown", "no client was seen to get through")
@@ -199,7 +204,7 @@ def test_a_syn_that_waits_for_the_end_of_a_stale_entry_is_no_fault(chain):
     settings = Settings("", (), 0, "", "", "", services, (own,), ("10.200.0.0/16",), 0, b"")
     with (
         closing(NamedTable(rules.NAME, str(chain.node.path))) as kernel,
-        closing(chain.node.call(ConnectionTable)) as table,
+        open_table(chain) as table,
     ):
         kernel.keep(rules.table(settings))
         assert chain.node.call(table.create, 4, copy_of(1024)) == ([], [])
