@@ -155,6 +155,10 @@ def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes:
     elif newer := {rival: each.stamp for rival, each in sessions.items() if each.stamp > stamp + CLOCK_ERROR}:
         changes.newer |= newer if is_open(record) else {}
         return False
+    elif not is_open(record) and any(
+        is_open(rival) and entry.last_packet > now - 1 - STAMP_DELAY for rival, entry in sessions.items()
+    ):
+        return False  # a SYN may have reopened it, and its new stamp is still to come
     else:
         wins = all(entry.stamp < stamp for entry in rivals.values())
     if not wins and is_open(record):

@@ -10,7 +10,7 @@ from collections import Counter
 from unittest import mock
 
 import pytest
-from lab.conntrack_model import ESTABLISHED, Conntrack, now
+from lab.conntrack_model import ESTABLISHED, TIME_WAIT, Conntrack, now
 from lab.replication_simulation import (
     CLIENT,
     SETTLE_TIME,
@@ -352,6 +352,23 @@ def test_a_member_that_has_just_missed_an_end_keeps_no_copy_that_was_on_its_way(
         assert buddy.kernel.all() == []
 
     simulate(next(seed for seed in itertools.count() if len(World(seed).nodes) == 2), history)
+
+
+@pytest.mark.parametrize("is_reopened", [True, False])
+def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reopened_that(is_reopened):
+    """The entry has its old stamp until the next batch of events."""
+
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        await asyncio.sleep(5.1)
+        closed = RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, buddy.local, 2000, bytes(4), 80, TIME_WAIT)
+        if is_reopened:
+            owner.kernel.open(record[:-1])
+        await asyncio.sleep(0.001)
+        owner.replicator._keeper.compare(4, {closed: owner.kernel.now() - 3})
+        assert [each.record[:-1] for each in owner.kernel.all()] == [record[:-1]] * is_reopened
+
+    simulate(0, history)
 
 
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
