@@ -27,7 +27,8 @@ from keepalive_py.system import log
 
 PING_INTERVAL: Final = 1.0  # s
 SILENCE_LIMIT: Final = 3.0  # s without an answer after which a member counts as dead
-MAX_RETRY_DELAY: Final = 2.0  # s between attempts to connect
+# A member that returns has to learn of reused ports before it gets clients, which may take only a second.
+MAX_RETRY_DELAY: Final = 0.5  # s between attempts to connect
 MAX_QUEUED: Final = 64 << 20  # bytes; a member that does not read is disconnected
 
 

@@ -371,6 +371,26 @@ def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reope
     simulate(0, history)
 
 
+@pytest.mark.parametrize("absence", [10, 10.5, 11, 11.5])
+def test_a_node_that_returns_learns_of_the_next_use_of_a_port_before_it_gets_clients(absence):
+    """With `hold_down 1` it announces its addresses a second after its start."""
+
+    async def history(world):
+        owner, buddy, record = await open_one_connection(world)
+        for ends in (*extract_ends([record]), *extract_server_ends([record])):
+            assert owner.kernel.forward(ends, "FIN")
+        await owner.stop()
+        await asyncio.sleep(absence)
+        buddy.kernel.open(RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, buddy.local, 2000, bytes(4), 80, 0)[:-1])
+        await asyncio.sleep(1)
+        await owner.start()
+        assert [each.state for each in owner.kernel.all()] == [TIME_WAIT]
+        await asyncio.sleep(0.7)
+        assert record[:-1] not in [each.translation for each in owner.kernel.all()]
+
+    simulate(0, history)
+
+
 def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
