@@ -50,7 +50,7 @@ from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.wire import probes
-from keepalive_py.wire.tcp import ACK, RST, SYN
+from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 
@@ -510,6 +510,22 @@ def test_a_reset_that_passed_without_a_replicator_ends_the_connection_everywhere
     connect(pair)
     for each in pair:
         equal(lambda each=each: held(each), [goes_on, silent], within=TIMEOUT, what="the entries")
+
+
+@pytest.mark.parametrize("flag", [FIN, RST])
+def test_a_servers_end_without_a_replicator_counts_although_its_entry_is_gone(pair, outside, flag):
+    node, other = pair
+    for each in pair:
+        each.add(records(2))
+    send(outside, 1024, 1000, ACK)
+    send(outside, 1024, 1000, flag | ACK, as_server=True)
+    node.namespace.output(["conntrack", "-D", "-p", "tcp", "--sport", "1024"])
+    assert len(held(other)) == 2
+    node.table.close()
+    node.table = node.namespace.call(ConnectionTable)  # without the events
+    connect(pair)
+    silent = decode_records(4, records(2))[1:]
+    equal(lambda: list(map(held, pair)), [silent, silent], within=TIMEOUT, what="the entries")
 
 
 def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(pair):

@@ -5,7 +5,8 @@
 - It reports the packet by which a server ends a connection, and a client's RST: many in one message, and long
   before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
   taken where they have the server's ends. The RST is also noted in a set, for a replicator that starts later:
-  an entry that sees one direction doubts it, and stays established.
+  an entry that sees one direction doubts it, and stays established. While no replicator runs, so is the
+  server's packet, since its entry can expire or yield to the next use of the port.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
   The SYN is reported and noted too, and dropped if the entry has another node's local address: no node would
   see the whole handshake and copy the connection. We delete that entry, and the next SYN makes a new one.
@@ -41,7 +42,7 @@ FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for a
 HEARTBEAT_MARK: Final = 0x6B700052
 HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
 AWAY_TIME: Final = 600  # s after which it is not waited for any longer
-RESET_TIME: Final = 120  # s for which a client's RST or SYN is noted; an entry shows a FIN as long
+RESET_TIME: Final = 120  # s for which an end or a SYN is noted; an entry shows a FIN as long
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
@@ -68,7 +69,7 @@ def table(settings: Settings) -> Objects:
         "established": _virtual(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
         "from_server": [
             _flags(0, FIN | RST) + ACCEPT,
-            *_known(TCP + is_reply, rule.log_to(ENDED_GROUP) + no_events),
+            *_known(TCP + is_reply, rule.log_to(ENDED_GROUP) + no_events + rule.jump("note_end")),
             _flags(RST, RST) + is_invalid + rule.jump("unknown_reset"),
             _flags(FIN, FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
         ],
@@ -97,6 +98,10 @@ def table(settings: Settings) -> Objects:
         "unknown": [],
         "unknown_reset": [],
         "note_reset": [_add_notes(built, family, name) for family, name in RESETS.items()],
+        "note_end": [
+            rule.load(FAMILY) + rule.is_in("running") + ACCEPT,
+            *(_add_notes(built, family, name, is_reply=True) for family, name in RESETS.items()),
+        ],
         # No packet gets here. The kernel gives entries room for labels only while a rule sets one.
         "labels": [rule.store(rule.LABELS, bytes(15) + b"\x80")],
     }
@@ -151,10 +156,11 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
     return [*matches[1:], *map(rule.goes_to, local)]
 
 
-def _add_notes(built: Objects, family: Family, name: str) -> bytes:
+def _add_notes(built: Objects, family: Family, name: str, *, is_reply: bool = False) -> bytes:
     ends = rule.ENDS[family]
+    of_server = ends if is_reply else (*ends[2:], *ends[:2])
     built.sets[name] = Set(ends, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
-    return rule.only(family, Protocol.TCP) + rule.load(*ends[2:], *ends[:2]) + rule.keep_in(name, RESET_TIME)
+    return rule.only(family, Protocol.TCP) + rule.load(*of_server) + rule.keep_in(name, RESET_TIME)
 
 
 def _add_heartbeat(built: Objects) -> bytes:
