@@ -528,6 +528,23 @@ def test_a_servers_end_without_a_replicator_counts_although_its_entry_is_gone(pa
     equal(lambda: list(map(held, pair)), [silent, silent], within=TIMEOUT, what="the entries")
 
 
+def test_the_copy_of_a_connection_with_a_slow_handshake_is_no_later_use_of_its_ports(pair):
+    """The entry has the time of the first SYN, and the copy that of the handshake's end."""
+    node = pair[0]
+    node.namespace.sysctl("net.netfilter.nf_conntrack_timestamp", 1)
+    ends = "-p tcp -s 10.1.0.2 -d 192.0.2.10 --sport 1024 --dport 80"
+    translation = "--src-nat 10.200.1.1:1024 --dst-nat 10.3.0.2:80 -u SEEN_REPLY,ASSURED"
+    node.namespace.output(f"conntrack -I {ends} -t 120 --state SYN_RECV {translation}".split())
+    time.sleep(1)
+    established_at = time.monotonic()
+    time.sleep(0.5)
+    node.namespace.output(f"conntrack -U {ends} -t 120 --state TIME_WAIT".split())
+    node.start()
+    for stamp, state in ((established_at, "TIME_WAIT"), (time.monotonic() + 2, "ESTABLISHED")):
+        node.namespace.call(node.replicator._keeper.add, 4, {records(1): stamp})
+        assert held(node) == [records(1, state)]
+
+
 def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(pair):
     node, buddy = pair
     used, copy = decode_records(4, records(2))

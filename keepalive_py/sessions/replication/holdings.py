@@ -56,7 +56,7 @@ class Entry(NamedTuple):
     """What the kernel knows of a connection. `is_copy`: no packet has used it here. `last_packet` is up to a
     second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN.
     `is_attempt`: it was never established, so its source may be forged. `expiry` is up to a second early,
-    and infinite except for a flow of UDP in use."""
+    and infinite except for a flow of UDP in use. `began_here`: the stamp is the time of its first packet."""
 
     stamp: float
     is_copy: bool
@@ -64,6 +64,13 @@ class Entry(NamedTuple):
     has_ended: bool = False
     is_attempt: bool = False
     expiry: float = math.inf
+    began_here: bool = False
+
+    @property
+    def latest_stamp(self) -> float:
+        """Return the latest stamp that its copy can have. That is the end of the handshake, which takes
+        seconds if packets are lost."""
+        return (max(self.stamp, self.last_packet) if self.began_here else self.stamp) + STAMP_DELAY
 
     def outlives(self, end: End) -> bool:
         return self.last_packet > end.latest
@@ -133,7 +140,7 @@ def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Change
             continue
         elif is_open(same):
             replaces = _update(record, stamp, held[same], changes, keeps=keeps)
-        elif not (replaces := stamp > held[same].stamp + STAMP_DELAY) and held[same].has_ended:
+        elif not (replaces := stamp > held[same].latest_stamp) and held[same].has_ended:
             changes.ended[ends[1]] = _end_of(held[same], stamp, now)
         if replaces:
             changes.delete += extract_ends(rivals)

@@ -192,12 +192,13 @@ class ConnectionTable:
                 held[record] = Entry(stamp, True, UNKNOWN, has_ended)
                 continue
             last_packet = now - timeouts.idle_time(record, left) if is_tcp else math.inf
-            if start and not label and epoch + start / 1e9 < latest:  # else the time of day was set back
+            # A start in the future means that the time of day was set back.
+            if began_here := start > 0 and not label and epoch + start / 1e9 < latest:
                 stamp = epoch + start / 1e9
             elif stamp == UNKNOWN and is_tcp:  # any time in its life is later than the last use of its ports
                 stamp = last_packet - 1
             expires_at = math.inf if is_tcp or not left else now + left  # a flowtable hides the timeout
-            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session, expires_at)
+            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session, expires_at, began_here)
         return held
 
     def create(
