@@ -545,6 +545,20 @@ def test_the_copy_of_a_connection_with_a_slow_handshake_is_no_later_use_of_its_p
         assert held(node) == [records(1, state)]
 
 
+@pytest.mark.parametrize("method", ["add", "compare"])
+def test_the_copy_of_a_flow_takes_a_later_stamp_and_is_never_missing(pair, method):
+    """A flow is reported 2 s after its first datagram, so members know it with both times."""
+    node = pair[0]
+    flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
+    node.add(flow)
+    node.start()
+    node.table.delete = Mock(wraps=node.table.delete)
+    node.namespace.call(getattr(node.replicator._keeper, method), 4, {flow: node.stamp + 2})
+    assert not any(call.args[1] for call in node.table.delete.call_args_list)
+    entry = node.namespace.call(node.table.find, 4, *extract_ends([flow]))[flow]
+    assert (entry.stamp, entry.is_copy) == (node.stamp + 2, True)
+
+
 def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(pair):
     node, buddy = pair
     used, copy = decode_records(4, records(2))

@@ -175,12 +175,13 @@ def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes:
 
 def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:
     """Take a connection that is open here too. Return whether it replaces the copy of an earlier use, which
-    has other offsets of the SYN proxy."""
+    has other offsets of the SYN proxy. That of a flow of UDP stays, since no datagram waits for it."""
     is_newer = stamp > entry.stamp + CLOCK_ERROR
-    if entry.is_copy and (is_newer if keeps else stamp > entry.stamp + STAMP_DELAY > UNKNOWN):
+    may_go = entry.is_copy and (record[0] != Protocol.UDP or entry.stamp == UNKNOWN)
+    if may_go and (is_newer if keeps else stamp > entry.stamp + STAMP_DELAY > UNKNOWN):
         return True
     if keeps and entry.is_copy:
-        changes.prolong[record] = entry.stamp
+        changes.prolong[record] = stamp if is_newer else entry.stamp
     elif is_newer:
         changes.restamp[record] = stamp
     return False
