@@ -147,7 +147,7 @@ class Stream:
         return 0
 
     def get_extra_info(self, name):
-        return (self.ends[0], 0)
+        return (self.ends[1], 0)
 
 
 @dataclass
