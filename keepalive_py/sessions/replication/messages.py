@@ -56,6 +56,7 @@ class Kind(enum.IntEnum):
     HELD = 12  # connections that this node has, to compare but not to keep
     COMPARE = 13  # send all connections: this node knows of ends that it could not report
     STAMPS = 14  # in both directions: one for each connection in the next message, or one for all
+    COMPARED = 24  # all connections were sent. As an answer to HELLO: none will be, as it is no member here
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
@@ -178,9 +179,9 @@ class PeerStatus:
 class Status:
     """What the worker tells the main process.
 
-    `is_complete`: all members that can be reached have sent the connections of this node. `buddy`: the member
-    that keeps our copies, or ""; `is_copied`: it has confirmed all of them. `connections` are used on
-    this node, `copies_held` are for others.
+    `is_complete`: all members that can be reached have sent the connections of this node, and shown it
+    theirs. `buddy`: the member that keeps our copies, or ""; `is_copied`: it has confirmed all of them.
+    `connections` are used on this node, `copies_held` are for others.
     """
 
     is_complete: bool = False

@@ -77,6 +77,7 @@ class Peer:
         self.address = address
         self.is_connected = False
         self.has_sent_ours = False
+        self.has_compared = False
         self.was_tried = False
         self.has_welcomed = False
         self.has_stamps = False
@@ -99,8 +100,10 @@ class Peer:
 
     @property
     def has_answered(self) -> bool:
-        """Return whether it has sent the connections of this node, or cannot be reached."""
-        return self.has_sent_ours or (self.was_tried and not self.is_connected)
+        """Return whether it has sent the connections of this node and shown its own, or cannot be reached.
+        Until then, an old entry here could take the packets of the next connection with its ports."""
+        is_done = self.has_sent_ours and (self.has_compared or not self.has_stamps)
+        return is_done or (self.was_tried and not self.is_connected)
 
     def status(self) -> PeerStatus:
         return PeerStatus(self.is_connected, self.has_sent_ours, self.delay, self.error)
@@ -190,6 +193,8 @@ class Peer:
             elif kind == Kind.OURS_COMPLETE:
                 self._answers_expected -= 1
                 self.has_sent_ours = self.has_sent_ours or not self._answers_expected
+            elif kind == Kind.COMPARED:
+                self.has_compared = True
             elif kind == Kind.WELCOME:
                 self._on_welcome(greeted_at, body)
             elif kind == Kind.CLOCK:

@@ -87,7 +87,9 @@ class Replicator:
             self._journal.note([ends], End.after(at, at))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._compare = asyncio.Event()
-        self._server = ReplicationServer(settings, listening, self._keeper, self.counters, self._on_compare)
+        self._server = ReplicationServer(
+            settings, listening, self._keeper, self.counters, self._on_compare, self._on_compared
+        )
         self._virtual = {address for address, _, _ in settings.services}
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
@@ -278,6 +280,10 @@ class Replicator:
         self._audience.update([peer for peer in self._peers if peer.address == member] or self._peers)
         self._compare.set()
 
+    def _on_compared(self, member: str) -> None:
+        for peer in self._peers:
+            peer.has_compared |= peer.address == member
+
     async def _compare_repeatedly(self) -> None:
         """Send all connections when something may have been missed, and as a routine: the larger the table,
         the less often, but before copies expire."""
@@ -323,6 +329,7 @@ class Replicator:
         compared, since they would renew each other for ever."""
         buddy, count, copy_count = self._sender.buddy, 0, 0
         lasted = self._table.now() - self.settings.copy_after - 1
+        present = [peer for peer in self._peers if peer in audience and peer.is_connected and peer.has_stamps]
         async for held in self._table.read_all():
             ours = select_destinations(held, self._virtual)
             count += len(ours)
@@ -341,6 +348,8 @@ class Replicator:
             self._sender.copy(kept, audience, are_new=False)
             for peer in self._peers:
                 await peer.drain()
+        for peer in present:
+            peer.send([encode(Kind.COMPARED)])
         self._used, self._copies = count - copy_count, copy_count
         if copies_too and buddy is not None and not self._must_copy_all:
             self._copied_at = self._table.now()

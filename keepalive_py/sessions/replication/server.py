@@ -42,7 +42,7 @@ IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does 
 
 class ReplicationServer:
     """Counts in `counters` what it received and answered. `on_compare` has to show a member all
-    connections."""
+    connections, and `on_compared` learns that one has shown all of its own."""
 
     def __init__(
         self,
@@ -51,10 +51,12 @@ class ReplicationServer:
         keeper: Keeper,
         counters: Counter[str],
         on_compare: Callable[[str], None],
+        on_compared: Callable[[str], None],
     ) -> None:
         self._settings = settings
         self._tls = tls
         self._on_compare = on_compare
+        self._on_compared = on_compared
         self._keeper = keeper
         self._counters = counters
         self._server: asyncio.Server | None = None
@@ -87,11 +89,15 @@ class ReplicationServer:
                     timeout.reschedule(clock() + IDLE_TIMEOUT)
                     if kind == Kind.HELLO and not self._check_hello(member, size, body, pools):
                         return
+                    if kind == Kind.HELLO and member not in self._settings.members:
+                        writer.write(encode(Kind.COMPARED))
                     if kind == Kind.SEND_OURS:
                         addresses = decode_addresses(size, body)
                         answers.add(asyncio.create_task(self._send_entries_of(addresses, size, writer)))
                     elif kind == Kind.COMPARE:
                         self._on_compare(member)
+                    elif kind == Kind.COMPARED:
+                        self._on_compared(member)
                     else:
                         answer = b"".join(self._answer(kind, size, body, stamps))
                         if answer or clock() > answered_at + PING_INTERVAL:

@@ -22,12 +22,12 @@ from keepalive_py.system.state_directory import StateDirectory
 def settings_in(directory):
     directory.mkdir()
     certificate, key = map(str, create_certificate(directory))
-    return Settings("127.0.0.1", (), 0, certificate, key, "", (), (), (), 0.0, b"")
+    return Settings("127.0.0.1", ("127.0.0.1",), 0, certificate, key, "", (), (), (), 0.0, b"")
 
 
 async def is_answered(settings, context, version):
     keeper = SimpleNamespace(table=SimpleNamespace(now=float))
-    server = ReplicationServer(settings, create_contexts(settings)[1], keeper, Counter(), None)
+    server = ReplicationServer(settings, create_contexts(settings)[1], keeper, Counter(), None, None)
     await server.start()
     try:
         reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=context)
@@ -69,7 +69,7 @@ async def test_a_list_of_connections_that_breaks_off_ends_the_connection_quietly
 
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     keeper = SimpleNamespace(table=SimpleNamespace(read_all=read_all))
-    server = ReplicationServer(settings, listening, keeper, Counter(), None)
+    server = ReplicationServer(settings, listening, keeper, Counter(), None, None)
     await server.start()
     reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=connecting)
     writer.write(encode(Kind.SEND_OURS, 4, bytes(4)))

@@ -22,6 +22,7 @@ from lab.replication_simulation import (
     simulate,
 )
 
+from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
 from keepalive_py.sessions.replication import holdings, sender
 from keepalive_py.sessions.replication.holdings import UNKNOWN, End
@@ -371,10 +372,8 @@ def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reope
     simulate(0, history)
 
 
-@pytest.mark.parametrize("absence", [10, 10.5, 11, 11.5])
+@pytest.mark.parametrize("absence", [10, 10.1, 10.3, 11])
 def test_a_node_that_returns_learns_of_the_next_use_of_a_port_before_it_gets_clients(absence):
-    """With `hold_down 1` it announces its addresses a second after its start."""
-
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
         for ends in (*extract_ends([record]), *extract_server_ends([record])):
@@ -385,8 +384,29 @@ def test_a_node_that_returns_learns_of_the_next_use_of_a_port_before_it_gets_cli
         await asyncio.sleep(1)
         await owner.start()
         assert [each.state for each in owner.kernel.all()] == [TIME_WAIT]
-        await asyncio.sleep(0.7)
+        await wait_until_complete(owner)
         assert record[:-1] not in [each.translation for each in owner.kernel.all()]
+
+    simulate(0, history)
+
+
+async def wait_until_complete(node):
+    for _ in range(70):
+        await asyncio.sleep(0.01)
+        if node.replicator.status().is_complete:
+            return
+    pytest.fail("the start still waits")
+
+
+def test_a_new_node_does_not_wait_for_members_that_do_not_know_it_yet():
+    async def history(world):
+        new, *others = world.nodes
+        for node in others:
+            node.settings = replace(node.settings, members=node.settings.members[1:])
+            await node.start()
+        await new.start()
+        await wait_until_complete(new)
+        assert all(each.has_sent_ours for each in new.replicator.status().peers.values())
 
     simulate(0, history)
 
