@@ -23,6 +23,7 @@ class Excuse(enum.Enum):
     COPY_OF_REMOVED = "left: a copy of a removed server's connection"
     WITNESS_DIED = "left: it ended on a node that had failed, or did at once"
     RESET_UNKNOWN = "left: its reset met a node that could not fetch it"
+    END_MISTAKEN = "left: it moved and was reset before it was copied"
     HEALING = "left until the next comparison: its node could not report the end"
 
 
@@ -87,6 +88,9 @@ class Excuses:
             return Excuse.NO_END
         if is_copy and any(self._removals(connection)):
             return Excuse.COPY_OF_REMOVED
+        began, ended = connection.began, connection.ended
+        if connection.ending == "reset" and ended < began + MAX_YOUTH and self._has_moved(began, ended):
+            return Excuse.END_MISTAKEN
         for turn in self._turns:
             if not turn.misses_ends or not turn.began - REPORT_TIME < connection.ended < turn.ended:
                 continue
