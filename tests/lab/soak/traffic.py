@@ -121,6 +121,8 @@ class Traffic:
                     connection.kind = "unused"
                     connection.ended = time.time()
                     return
+                # Also if the wait for the handshake raises it: a reset of the SYN would be a refusal.
+                connection.is_connected |= isinstance(error, ConnectionResetError)
                 connection.error = str(error) or type(error).__name__
                 self.failed.append(connection)
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
