@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections import deque
+from collections.abc import Collection, Iterator
 from itertools import repeat
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -67,6 +68,7 @@ class Journal:
         self._stamps = Latest(-math.inf)
         self._calm_since = self._gap_until = -math.inf
         self._lingering: list[Report] = []
+        self._fetched: deque[tuple[float, Collection[Ends]]] = deque()
 
     def note(self, ends: Collection[Ends], end: End) -> None:
         self._ends.note(ends, end)
@@ -79,12 +81,26 @@ class Journal:
         self.note(report.ends, report.end)
         self._lingering.append(report)
 
+    def note_fetch(self, ends: Collection[Ends], now: float) -> None:
+        """Note that packets were dropped for lack of these entries, which must wait for the retransmits."""
+        self._fetched.append((now, ends))
+
     def take(self, now: float) -> list[Report]:
         """Remove and return the reports whose last packets have had their time."""
         due = [each for each in self._lingering if each.end.latest + LINGER_TIME <= now]
         if due:
             self._lingering = [each for each in self._lingering if each.end.latest + LINGER_TIME > now]
-        return due
+        while self._fetched and self._fetched[0][0] + LINGER_TIME <= now:
+            self._fetched.popleft()
+        return list(self._postpone_fetched(due)) if due and self._fetched else due
+
+    def _postpone_fetched(self, due: list[Report]) -> Iterator[Report]:
+        fetched = {each for _, ends in self._fetched for each in ends}
+        for report in due:
+            if waiting := [each for each in report.ends if each in fetched]:
+                self._lingering.append(report._replace(ends=waiting))
+            if others := [each for each in report.ends if each not in fetched]:
+                yield report._replace(ends=others)
 
     def recent(self) -> list[Report]:
         """Return this node's reports that still linger."""

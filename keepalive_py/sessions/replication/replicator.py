@@ -395,6 +395,7 @@ class Replicator:
     def _on_found(self, peer: Peer, size: int, found: Stamped) -> None:
         if created := self._keeper.add(size, found, is_needed=True)[0]:
             self.counters["found"] += created
+            self._journal.note_fetch(extract_server_ends(found), self._table.now())
             if peer is not self._sender.buddy:
                 self._copy({record: stamp for record, stamp in found.items() if is_open(record)})
             self._repeat_resets(found)

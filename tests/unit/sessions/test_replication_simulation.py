@@ -76,6 +76,23 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
     simulate(0, history)
 
 
+@pytest.mark.parametrize("is_repeated", [True, False])
+def test_an_entry_that_is_fetched_after_the_end_waits_for_the_retransmit(is_repeated):
+    async def history(world):
+        owner, _, record = await open_one_connection(world)
+        third, (of_client,) = world.nodes[2], extract_ends([record])
+        assert owner.kernel.forward(*extract_server_ends([record]), "FIN")
+        await asyncio.sleep(1.4)
+        assert not third.kernel.forward(of_client, "FIN")
+        await asyncio.sleep(1.6)
+        if is_repeated:
+            assert third.kernel.forward(of_client, "FIN")
+        await asyncio.sleep(1)
+        assert third.kernel.all() == []
+
+    simulate(0, history)
+
+
 def test_the_copy_goes_if_its_connection_has_ended_between_two_replicators():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
