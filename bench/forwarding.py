@@ -54,6 +54,7 @@ LIST = "deny_address_group bad {{\n{}}}\n".format(
 PATHS = {  # dataplane, method, further blocks
     "ipvs-nat": ("ipvs", "NAT", ""),
     "ipvs-nat-list": ("ipvs", "NAT", LIST),
+    "ipvs-nat-list-sloppy": ("ipvs", "NAT", LIST),
     "ipvs-nat-redispatch": ("ipvs", "NAT", REDISPATCH),
     "ipvs-fullnat": ("ipvs", "FNAT", ""),
     "ipvs-fullnat-redispatch": ("ipvs", "FNAT", REDISPATCH),
@@ -100,6 +101,9 @@ def balancing(node: Host, path: str, sessions: int) -> Iterator[None]:
     """Raises LabError if the daemon cannot set up all of the path."""
     dataplane, method, blocks = PATHS[path]
     node.add_addresses("lo", VIP)
+    if path.endswith("-sloppy"):  # then every packet is looked up
+        subprocess.run(["modprobe", "ip_vs"], check=False)
+        node.sysctl("net.ipv4.vs.sloppy_tcp", 1)
     with tempfile.TemporaryDirectory() as home:
         options = ("-G", "--dataplane", dataplane, "--state-directory", f"{home}/state")
         daemon = KeepalivePy(node, Path(home), options=options)
