@@ -10,7 +10,7 @@ from collections import Counter
 from unittest import mock
 
 import pytest
-from lab.conntrack_model import ESTABLISHED, TIME_WAIT, Conntrack, now
+from lab.conntrack_model import ESTABLISHED, FIN_WAIT, TIME_WAIT, Conntrack, now
 from lab.replication_simulation import (
     CLIENT,
     SETTLE_TIME,
@@ -77,18 +77,21 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
 
 
 @pytest.mark.parametrize("is_repeated", [True, False])
-def test_an_entry_that_is_fetched_after_the_end_waits_for_the_retransmit(is_repeated):
+@pytest.mark.parametrize(("end", "flag"), [("FIN", "FIN"), ("FIN", ""), ("RST", "FIN")])
+def test_an_entry_that_is_fetched_after_the_end_waits_for_the_retransmit(end, flag, is_repeated):
     async def history(world):
         owner, _, record = await open_one_connection(world)
-        third, (of_client,) = world.nodes[2], extract_ends([record])
-        assert owner.kernel.forward(*extract_server_ends([record]), "FIN")
+        third, directions = world.nodes[2], [*extract_server_ends([record]), *extract_ends([record])]
+        first, second = directions if end == "FIN" else reversed(directions)
+        assert owner.kernel.forward(first, end)
         await asyncio.sleep(1.4)
-        assert not third.kernel.forward(of_client, "FIN")
+        assert not third.kernel.forward(second, flag)
         await asyncio.sleep(1.6)
         if is_repeated:
-            assert third.kernel.forward(of_client, "FIN")
+            assert third.kernel.forward(second, flag)
         await asyncio.sleep(1)
-        assert third.kernel.all() == []
+        may_be_forged = end == "RST" and is_repeated  # a packet has followed the client's reset
+        assert [entry.state for entry in third.kernel.all()] == ([FIN_WAIT] if may_be_forged else [])
 
     simulate(0, history)
 
