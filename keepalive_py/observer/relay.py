@@ -38,7 +38,7 @@ from keepalive_py.system.conditions import Condition
 
 __all__ = ["Relay"]
 
-PROBE_MARK, RESENT_MARK = 0x6B700050, 0x6B700052
+PROBE_MARK, RESENT_MARK = 0x6B700050, 0x6B700051
 REPAIR_INTERVAL: Final = 0.5  # s
 # Before conntrack, and after the firewall and source NAT.
 ARRIVE, LEAVE = Hook("filter", objects.PREROUTING, -310), Hook("filter", objects.POSTROUTING, 400)
