@@ -133,6 +133,7 @@ def python_names():
     for name, value in {
         **{name: getattr(testing, name) for name in testing.__all__},
         "Options": Options,
+        **names_of_python_checks(),
     }.items():
         yield f"python {name}"
         if isinstance(value, enum.EnumType):
@@ -147,6 +148,13 @@ def python_names():
                 yield f"python {name}.{member}"
                 if inspect.isfunction(getattr(value, member)):
                     yield from parameter_names(f"{name}.{member}", getattr(value, member))
+
+
+def names_of_python_checks():
+    if not (PACKAGE / "python_checks").exists():
+        return {}
+    module = importlib.import_module("keepalive_py.python_checks")
+    return {f"python_checks.{name}": getattr(module, name) for name in module.__all__}
 
 
 def parameter_names(name, function):
