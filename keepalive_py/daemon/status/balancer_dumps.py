@@ -1,25 +1,45 @@
-"""The texts of the dump files about the load balancer."""
+"""The texts of the dump files about the load balancer.
+
+The state belongs to the event loop, so it is read there, in slices. Only plain values go to a thread.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import copy
 import json
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.context import SnapshotContext
-from keepalive_py.daemon.status.snapshot import numbers, snapshot, statistics_text, virtual_server
+from keepalive_py.daemon.status.snapshot import numbers, sections, statistics_text, virtual_server
+from keepalive_py.system.switch_interval import TimeSlice
 
 
 class BalancerDumps:
     def __init__(self, context: SnapshotContext) -> None:
         self.context = context
 
-    def data(self) -> str:
-        rows = ((each, virtual_server(each, self.context)) for each in self.context.balancer.services)
-        return dump.check_data(self.context.config, rows)
+    async def data(self) -> str:
+        config, time_slice = self.context.config, TimeSlice()
+        topology, checkers = list[str](), list[str]()
+        for service in tuple(self.context.balancer.services):
+            row = virtual_server(service, self.context)
+            topology += dump.virtual_server(service, row)
+            checkers += dump.checkers(service, row)
+            await time_slice.checkpoint()
+        return await asyncio.to_thread(dump.check_data, config, topology, checkers)
 
     def statistics(self) -> str:
         return statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context)))
 
-    def as_json(self) -> str:
-        return json.dumps(aliases.SNAPSHOT.with_former(snapshot(self.context)), indent=2) + "\n"
+    async def as_json(self) -> str:
+        rows, time_slice = [], TimeSlice()
+        for service in tuple(self.context.balancer.services):
+            rows.append(virtual_server(service, self.context))
+            await time_slice.checkpoint()
+        # The status of a component may be its own dictionary.
+        state = {**copy.deepcopy(sections(self.context)), "virtual_servers": rows}
+        return await asyncio.to_thread(
+            lambda: json.dumps(aliases.SNAPSHOT.with_former(state), indent=2) + "\n"
+        )

@@ -48,16 +48,15 @@ def parent_data(config: Config, process: Mapping[str, object]) -> str:
     )
 
 
-def check_data(config: Config, services: Iterable[tuple[ServiceState, Json]]) -> str:
-    """`services`: each with its row of the snapshot."""
-    services = list(services)
+def check_data(config: Config, topology: Iterable[str] = (), checks: Iterable[str] = ()) -> str:
+    """`topology` and `checks` are the lines of `virtual_server` and of `checkers`."""
     return join_lines(
         global_definitions(config.global_defs),
         section("LVS Topology"),
         groups(config),
-        (line for service, row in services for line in virtual_server(service, row)),
+        topology,
         section("Health checkers"),
-        (line for service, row in services for line in checkers(service, row)),
+        checks,
         track_files(config),
     )
 

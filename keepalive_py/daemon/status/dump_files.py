@@ -1,7 +1,6 @@
 """The files that signals ask for: data (USR1), statistics (USR2), JSON (RTMIN+2).
 
-They are written in a thread, because ten thousand servers take a while: each virtual server is as it is at
-that moment.
+A thread renders only values that no longer change, such as the report of the VRRP process.
 """
 
 from __future__ import annotations
@@ -77,27 +76,28 @@ class DumpFiles:
         log.info(f"Printing parent data for process({pid}) on signal")
         if state := await self._read_vrrp():
             head = dump.global_definitions(state.config.global_defs)
-            await self._write(self.paths.vrrp_data, lambda: dump.join_lines(head, data_lines(state)))
-        await self._write(self.paths.parent_data, self._parent_data)
+            await self._write(
+                self.paths.vrrp_data, await asyncio.to_thread(dump.join_lines, head, data_lines(state))
+            )
+        await self._write(self.paths.parent_data, self._parent_data())
         log.info(f"Printing checker data for process({pid}) on signal")
         if self._running.config.virtual_servers:
-            await self._write(self.paths.check_data, (await self._balancer()).data)
+            await self._write(self.paths.check_data, await (await self._balancer()).data())
         else:
-            await self._write(self.paths.check_data, lambda: dump.check_data(self._running.config, ()))
+            await self._write(self.paths.check_data, dump.check_data(self._running.config))
 
     async def statistics(self, *, clears_vrrp: bool = False) -> None:
         log.info(f"Printing statistics for process({os.getpid()}) on signal")
         if state := await self._read_vrrp(clears_statistics=clears_vrrp):
-            await self._write(
-                self.paths.vrrp_statistics, lambda: vrrp_text(state.dump.status.instances.values())
-            )
-        await self._write(self.paths.statistics, (await self._balancer()).statistics)
+            await self._write(self.paths.vrrp_statistics, vrrp_text(state.dump.status.instances.values()))
+        await self._write(self.paths.statistics, (await self._balancer()).statistics())
 
     async def as_json(self) -> None:
         log.info(f"Printing JSON for process({os.getpid()}) on signal")
         if state := await self._read_vrrp():
-            await self._write(self.paths.vrrp_json, lambda: json.dumps(json_document(state), indent=2) + "\n")
-        await self._write(self.paths.check_json, (await self._balancer()).as_json)
+            text = await asyncio.to_thread(lambda: json.dumps(json_document(state), indent=2) + "\n")
+            await self._write(self.paths.vrrp_json, text)
+        await self._write(self.paths.check_json, await (await self._balancer()).as_json())
 
     async def log_vrrp(self) -> None:
         """Log the VRRP part of the data, for `--dump-conf`."""
@@ -108,8 +108,8 @@ class DumpFiles:
     async def _read_vrrp(self, *, clears_statistics: bool = False) -> State | None:
         return await self._vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
 
-    async def _write(self, path: str, render: Callable[[], str]) -> None:
-        content = await asyncio.to_thread(lambda: render().encode("utf-8", "backslashreplace"))
+    async def _write(self, path: str, text: str) -> None:
+        content = text.encode("utf-8", "backslashreplace")
         try:
             await asyncio.to_thread(write_atomic, path, content)
         except OSError as error:

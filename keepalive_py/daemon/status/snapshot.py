@@ -56,7 +56,7 @@ COUNTER_NAMES: Final = (
 
 
 def snapshot(context: SnapshotContext) -> Json:
-    """Return the whole state. With many servers call it in a thread."""
+    """Return the whole state. Only the event loop may call it."""
     services = [virtual_server(service, context) for service in context.balancer.services]
     return {**sections(context), "virtual_servers": services}
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import threading
 from pathlib import Path
 
+import pytest
 from daemon_rig import Rig, Start, virtual_server
 
+from keepalive_py.control import event_log
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.status.dump_files import DumpFiles
 from keepalive_py.daemon.status.snapshot import SnapshotContext
@@ -58,14 +62,14 @@ def dump_files(rig, options):
     return DumpFiles(rig.balancer.running, rig.runtime.basic.vrrp, rig.runtime.balancer_dumps, options)
 
 
-def check_data(rig: Rig) -> str:
-    return rig.runtime.assembly.dumps.data()
+async def check_data(rig: Rig) -> str:
+    return await rig.runtime.assembly.dumps.data()
 
 
 async def test_the_outline_is_keepalived_s(start: Start) -> None:
     rig = await start(virtual_server(A, B, more="sorry_server 192.0.2.9 80\n alpha") + TEXT)
     await rig.passes(A)
-    text = check_data(rig)
+    text = await check_data(rig)
     sections = [line for line in text.splitlines() if "------<" in line]
     assert sections == [
         "------< Global definitions >------",
@@ -103,7 +107,7 @@ async def test_the_outline_is_keepalived_s(start: Start) -> None:
 async def test_a_checker_block_has_keepalived_s_keys_in_order(start: Start) -> None:
     rig = await start(virtual_server(A))
     await rig.fails(A)
-    text = check_data(rig)
+    text = await check_data(rig)
     block = text.partition("------< Health checkers >------\n")[2].splitlines()[1:]
     assert [line.strip().partition(" = ")[0] for line in block] == [
         "Enabled",
@@ -154,3 +158,24 @@ async def test_a_dump_that_cannot_be_written_is_said(start: Start) -> None:
     await dump_files(rig, Options(dump_dir="/nonexistent")).data()
     said = [line for line in rig.lines if "Can't open dump file /nonexistent/keepalived_check.data" in line]
     assert len(said) == 1
+
+
+@pytest.mark.parametrize("write", [DumpFiles.data, DumpFiles.as_json])
+async def test_a_dump_is_written_while_another_reader_renders_its_events(start, tmp_path, monkeypatch, write):
+    rig = await start(virtual_server(A))
+    await rig.fails(A)
+    loop, interrupted = asyncio.get_running_loop(), []
+
+    def round_and_switch(*arguments):
+        """An entry calls this after it has found its event, and before it renders that."""
+        interrupted.append(True)
+        if threading.current_thread() is not threading.main_thread():
+            asyncio.run_coroutine_threadsafe(rig.balancer.event_log.write_down(), loop).result(10)
+        return round(*arguments)
+
+    monkeypatch.setattr(event_log, "round", round_and_switch, raising=False)
+    files = dump_files(rig, Options(dump_dir=str(tmp_path)))
+    await write(files)
+
+    assert interrupted
+    assert A in (tmp_path / f"keepalived_check.{'data' if write is DumpFiles.data else 'json'}").read_text()
