@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from keepalive_py.dataplane.hints import PRIVILEGE
-from keepalive_py.errors import FeatureMissing, KernelError
+from keepalive_py.errors import FeatureMissing, KeepaliveError, KernelError
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.codecs import ipvs as wire
 from keepalive_py.kernel.codecs.ipvs import Command, Foreign
@@ -74,13 +74,18 @@ class IpvsSocket:
         return self._opened.commands
 
     async def _bind_family(self) -> None:
+        refusal = None
         if not _is_loaded():  # first, since the question for the family loads it with a small table
-            await modules.load(MODULE, conn_tab_bits=HASH_BITS)
+            try:
+                await modules.load(MODULE, conn_tab_bits=HASH_BITS)
+            except KeepaliveError as error:
+                refusal = error
         if self._opened.bind_family(wire.FAMILY_NAME):
             return
         if await modules.exists(MODULE):
-            hint = PRIVILEGE if os.geteuid() else "see the kernel's log for the reason"
-            raise KernelError(f"load the kernel module {MODULE}", errno.EPERM, hint)
+            raise refusal or KeepaliveError(
+                f"modprobe accepts {MODULE}, but this network namespace has no IPVS"
+            )
         raise FeatureMissing(IPVS, f"a kernel with IPVS (CONFIG_IP_VS; module {MODULE})")
 
     async def rebind_family(self) -> None:

@@ -2,44 +2,62 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
+import errno
+import os
 from pathlib import Path
 
+from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.system.subprocesses import run
 
 # The path that the kernel itself uses: daemons often run without /sbin in PATH.
 MODPROBE = Path("/proc/sys/kernel/modprobe")
 MODPROBE_TIMEOUT = 10.0  # s
+HINTS = {
+    errno.EPERM: "load it as root, or with CAP_SYS_MODULE in the initial user namespace",
+    errno.EINVAL: "see the kernel's log, and the module's options in /etc/modprobe.d",
+}
 
 
-async def load(module: str, **defaults: int) -> bool:
-    """Load a kernel module, and return whether that succeeded. `defaults` are for the parameters that neither
-    modprobe.d(5) nor the kernel's command line sets."""
-    configured = await _describe_loading(module) if defaults else ""
-    parameters = (f"{name}={value}" for name, value in defaults.items() if f" {name}=" not in configured)
-    return await _modprobe(module, *parameters)
+async def load(module: str, **tuning: int) -> None:
+    """Load a kernel module. Raises KeepaliveError with modprobe's words, KernelError if they name an errno.
 
-
-async def _describe_loading(module: str) -> str:
-    try:
-        result = await run([_program(), "--show-depends", module], MODPROBE_TIMEOUT)
-    except OSError:
-        return ""
-    return result.out.decode(errors="replace")
+    `tuning` is for the parameters that neither modprobe.d(5) nor the kernel's command line sets. It is left
+    out if the module refuses it: before Linux 3.11 an unknown parameter is an error."""
+    with contextlib.suppress(KeepaliveError):
+        configured = await _modprobe("--show-depends", module) if tuning else ""
+        if parameters := [
+            f"{name}={value}" for name, value in tuning.items() if f" {name}=" not in configured
+        ]:
+            await _modprobe(module, *parameters)
+            return
+    await _modprobe(module)
 
 
 async def exists(module: str) -> bool:
     """Return whether modprobe knows the module. Needs no privilege."""
-    return await _modprobe("--dry-run", module)
-
-
-async def _modprobe(*arguments: str) -> bool:
-    silent = asyncio.subprocess.DEVNULL
     try:
-        result = await run([_program(), *arguments], MODPROBE_TIMEOUT, out=silent, err=silent)
-    except OSError:  # includes TimeoutError
+        await _modprobe("--dry-run", module)
+    except KeepaliveError:
         return False
-    return result.status == 0
+    return True
+
+
+async def _modprobe(*arguments: str) -> str:
+    command = f"modprobe {' '.join(arguments)}"
+    try:
+        result = await run([_program(), *arguments], MODPROBE_TIMEOUT)
+    except TimeoutError:
+        raise KeepaliveError(f"{command}: no end after {MODPROBE_TIMEOUT:g} s") from None
+    except OSError as error:
+        raise KeepaliveError(f"{command}: {error}") from error
+    if result.status == 0:
+        return result.out.decode(errors="replace")
+    words = result.err.decode(errors="replace").strip().rpartition("\n")[2]
+    for number in errno.errorcode:
+        if words.endswith(f": {os.strerror(number)}"):
+            raise KernelError(command, number, HINTS.get(number, "see the kernel's log"))
+    raise KeepaliveError(f"{command}: {words or f'exit status {result.status}'}")
 
 
 def _program() -> str:

@@ -17,7 +17,7 @@ from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.ipvs_socket import IPVS
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.dataplane.nftables.dataplane import DestinationNat
-from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
+from keepalive_py.errors import ConfigError, FeatureMissing, KeepaliveError, KernelError
 from keepalive_py.kernel import modules, namespaces, netlink
 from keepalive_py.kernel.generic_netlink import GenericNetlink, NetlinkError
 from keepalive_py.plan.steps import AddService
@@ -102,10 +102,6 @@ async def no(module: str, **defaults: int) -> bool:
     return False
 
 
-async def yes(module: str) -> bool:
-    return True
-
-
 @pytest.mark.usefixtures("_no_ipvs")
 async def test_no_family_and_no_module_is_a_missing_feature(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(modules, "load", no)
@@ -115,24 +111,36 @@ async def test_no_family_and_no_module_is_a_missing_feature(monkeypatch: pytest.
 
 
 @pytest.mark.usefixtures("_no_ipvs")
-async def test_a_module_that_may_not_be_loaded_is_a_missing_privilege(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    monkeypatch.setattr(modules, "load", no)
-    monkeypatch.setattr(modules, "exists", yes)
-    with pytest.raises(KernelError, match="CAP_NET_ADMIN") as caught:
+@pytest.mark.parametrize(
+    ("words", "number"),
+    [("Operation not permitted", errno.EPERM), ("Invalid argument", errno.EINVAL), ("Unknown symbol", None)],
+)
+async def test_a_module_that_cannot_be_loaded_has_the_error_of_modprobe(modprobe, words, number):
+    modprobe(f"ip_vs*) echo \"modprobe: ERROR: could not insert 'ip_vs': {words}\" >&2; exit 1")
+    with pytest.raises(KeepaliveError, match=words) as caught:
         await IpvsDataplane().open()
-    assert caught.value.errno == errno.EPERM
+    assert getattr(caught.value, "errno", None) == number
 
 
-@pytest.mark.usefixtures("_no_ipvs")
-async def test_a_module_that_root_cannot_load_points_to_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(modules, "load", no)
-    monkeypatch.setattr(modules, "exists", yes)
-    with pytest.raises(KernelError, match="log"):
-        await IpvsDataplane().open()
+async def test_a_module_that_refuses_our_tuning_is_loaded_without(modprobe, tmp_path):
+    modprobe(f"*=*) exit 1;; ip_vs) touch {tmp_path}/loaded")
+    await modules.load("ip_vs", conn_tab_bits=20)
+    assert (tmp_path / "loaded").exists()
+
+
+def test_the_package_tunes_no_kernel_for_other_programs():
+    directories = {path.parent.name for path in (Path(__file__).parents[3] / "packaging/files").rglob("*")}
+    assert "default" in directories
+    assert not directories & {"modprobe.d", "modules-load.d", "sysctl.d"}
+
+
+@pytest.fixture
+def modprobe(tmp_path, monkeypatch):
+    program = tmp_path / "modprobe"
+    program.touch(0o755)
+    monkeypatch.setattr(modules, "_program", lambda: str(program))
+    monkeypatch.setattr("keepalive_py.dataplane.ipvs_socket._is_loaded", lambda: False)
+    return lambda cases: program.write_text(f'#!/bin/sh\ncase "$*" in {cases};; esac\n')
 
 
 @pytest.mark.parametrize(
@@ -255,16 +263,19 @@ def test_our_own_namespace_never_changes() -> None:
 async def test_a_module_that_is_not_there_is_not_loaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert not await modules.load("no_such_module_at_all")
+    with pytest.raises(KeepaliveError, match="no_such_module_at_all"):
+        await modules.load("no_such_module_at_all")
     assert not await modules.exists("no_such_module_at_all")
     program = tmp_path / "modprobe"
     (tmp_path / "path").write_text(f"{program}\n")
     monkeypatch.setattr(modules, "MODPROBE", tmp_path / "path")
-    assert not await modules.load("ip_vs")
+    with pytest.raises(KeepaliveError, match="No such file"):
+        await modules.load("ip_vs")
     program.write_text('#!/bin/sh\n[ "$*" = "--dry-run ip_vs" ]\n')
     program.chmod(0o755)
     assert await modules.exists("ip_vs")
-    assert not await modules.load("ip_vs")
+    with pytest.raises(KeepaliveError, match="exit status 1"):
+        await modules.load("ip_vs")
 
 
 async def test_a_modprobe_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -274,4 +285,5 @@ async def test_a_modprobe_that_hangs_is_given_up(tmp_path: Path, monkeypatch: py
     (tmp_path / "path").write_text(str(program))
     monkeypatch.setattr(modules, "MODPROBE", tmp_path / "path")
     monkeypatch.setattr(modules, "MODPROBE_TIMEOUT", 0.01)
-    assert not await modules.load("ip_vs")
+    with pytest.raises(KeepaliveError, match="no end after"):
+        await modules.load("ip_vs")

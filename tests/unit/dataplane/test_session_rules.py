@@ -110,5 +110,5 @@ async def test_a_parameter_of_the_operator_is_not_replaced(tmp_path, monkeypatch
     program.write_text(f'#!/bin/sh\necho "$*" >{calls}\necho insmod /lib/ip_vs.ko {configured}\n')
     program.chmod(0o755)
     monkeypatch.setattr(modules, "_program", lambda: str(program))
-    assert await modules.load("ip_vs", conn_tab_bits=20)
+    await modules.load("ip_vs", conn_tab_bits=20)
     assert calls.read_text().strip() == call
