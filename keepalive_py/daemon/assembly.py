@@ -60,9 +60,9 @@ from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
 from keepalive_py.node.bound_addresses import BoundAddresses
 from keepalive_py.observer.component import Observer
-from keepalive_py.observer.judge import Pools
 from keepalive_py.observer.local_sources import LocalSources
 from keepalive_py.observer.relay import Relay
+from keepalive_py.observer.watch import Pools
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
 from keepalive_py.system.entropy import Deferred

@@ -76,7 +76,9 @@ class Host(BasicHost):
     def create_python_checks(self, engine: Engine) -> Component:
         return PythonChecks(engine)
 
-    def create_client_source(self, dataplane: str, relay: Relay, reschedule: Callable[[], None]) -> Source:
+    def create_client_source(
+        self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]
+    ) -> Source:
         return KernelSource(dataplane, relay, reschedule)
 
     def is_takeover(self) -> bool:

@@ -53,6 +53,9 @@ class TableMirror:
         self.entries: Table = {}
         self.owned: dict[ServiceKey, None] = {}
         self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
+        self.around: Callable[[list[Step]], contextlib.AbstractContextManager[object]] = (
+            contextlib.nullcontext
+        )
         self.reorder: Callable[[Table, Table], list[Step]] = lambda want, have: []
         self.sent = 0  # steps since the start
 
@@ -110,7 +113,8 @@ class TableMirror:
         if not steps:
             return 0
         self.sent += len(steps)
-        refusals = await self.dataplane.apply(steps)
+        with self.around(steps):
+            refusals = await self.dataplane.apply(steps)
         refused = {id(refusal.step) for refusal in refusals}
         accepted = [step for step in steps if id(step) not in refused] if refused else steps
         try:

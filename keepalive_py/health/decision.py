@@ -41,12 +41,15 @@ Standing = tuple[State, int | None]  # the weight is None for a server that is n
 
 class Decision(NamedTuple):
     """The pool of a virtual server, for `plan`. `weights` are parallel to its real servers. `diverts`: the
-    scheduler must pass over servers with weight 0. `ends_persistence`: so must persistent clients."""
+    scheduler must pass over servers with weight 0. `ends_persistence`: so must persistent clients.
+    `ejects`: they should, for observe_clients. `keeps_persistence`: a server with weight 0 keeps them."""
 
     weights: list[int | None]
     sorry_weight: int | None = None
     diverts: bool = False
     ends_persistence: bool = False
+    ejects: bool = False
+    keeps_persistence: bool = False
 
 
 def tier_of(service: ServiceState) -> Tier:
@@ -107,16 +110,19 @@ def decide(service: ServiceState) -> Decision:
     """Return the whole pool."""
     tier, vs = tier_of(service), service.vs
     weights: list[int | None] = []
-    diverts, ends_persistence = vs.moves_flows, False
+    diverts, ends_persistence, ejects, keeps_persistence = vs.moves_flows, False, False, False
     for server in service.servers:
         state, weight = standing(service, server, tier)
         weights.append(weight)
         if not weight:
-            ends_persistence |= state in (State.DRAINED, State.EJECTED, State.STANDBY)
+            ends_persistence |= state in (State.DRAINED, State.STANDBY)
             ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
-            ends_persistence |= weight == 0 and vs.observe_clients and state is State.DOWN
+            has_failed = vs.observe_clients and state in (State.EJECTED, State.DOWN)
+            ejects |= weight == 0 and has_failed
+            keeps_persistence |= weight == 0 and not has_failed
             diverts |= server.override is not None and state is not State.DISABLED
-    return Decision(weights, sorry_weight(service), diverts or ends_persistence, ends_persistence)
+    diverts |= ends_persistence or ejects
+    return Decision(weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence)
 
 
 def shown(service: ServiceState, server: ServerState) -> Standing:

@@ -145,11 +145,10 @@ def release_held(service: ServiceState, now: float) -> list[Event]:
 
 
 def _readmit_needed(service: ServiceState, now: float) -> list[Event]:
-    """End ejections while no server is left, more than half are ejected, or observing has ended."""
+    """End ejections while no server is left, or observing has ended."""
     events: list[Event] = []
     for server in service.servers if service.ejected else ():
-        is_needed = not service.usable or 2 * service.ejected > len(service.servers)
-        if server.ejection is not None and (is_needed or not service.vs.observe_clients):
+        if server.ejection is not None and not (service.usable and service.vs.observe_clients):
             server.set_ejection(None)
             events.append(ServerReadmitted(at=now, reason=Reason.NEEDED, vs=service.vs, rs=server.rs))
     return events

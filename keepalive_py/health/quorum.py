@@ -60,7 +60,7 @@ def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial:
 
 def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Event]:
     vs, before, tier = service.vs, service.reported_tier, tier_of(service)
-    if tier is before:
+    if tier is before or (Tier.SORRY not in (before, tier) and _may_pass(service)):
         return []
     service.reported_tier = tier
     events: list[Event] = []
@@ -74,3 +74,9 @@ def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Even
         events.append(SorryServerIn(at=now, reason=reason, vs=vs, sorry=vs.sorry_server))
         events.append(PoolEmptied(at=now, reason=reason, vs=vs))
     return events
+
+
+def _may_pass(service: ServiceState) -> bool:
+    """Return whether a brief ejection may be the cause of the present tier."""
+    servers = service.servers if service.ejected and service.quorum_up else ()
+    return any(server.ejection is not None and server.ejection.is_brief for server in servers)

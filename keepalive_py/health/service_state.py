@@ -35,12 +35,14 @@ class Tier(enum.Enum):
 
 
 class Ejection(NamedTuple):
-    """`failed` handshakes of clients took the server out at `since`. It is tried again at `trial_at`."""
+    """`failed` handshakes of clients took the server out at `since`. It is tried again from `trial_at` on.
+    `is_brief`: the fault has not lasted long enough for a script."""
 
     reason: Reason
     failed: int
     since: float
     trial_at: float
+    is_brief: bool = False
 
     def __str__(self) -> str:
         return f"{self.reason.value}; failed handshakes in a row: {self.failed}"

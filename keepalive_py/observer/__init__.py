@@ -7,7 +7,8 @@
 | `source` | what the judge needs from the host; the test kit has its own |
 | `kernel_source` | that of Linux |
 | `probe` | repeated attempts to connect |
-| `judge` | from a suspicion to an ejection, and back |
+| `judge` | from a suspicion to an ejection, and back; pure |
+| `watch` | feeds the judge, and carries out what it decides |
 | `totals` | the numbers of all servers, and the SYNs that reach none; pure |
 | `component` | all of these as a part of the daemon |
 | `relay`, `relay_flows` | take checks and probes to the virtual address of a DR or TUN server |

@@ -10,14 +10,15 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_name
-from keepalive_py.health.service_state import ServerState
-from keepalive_py.observer.judge import Judge, Pools
+from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.observer.source import Source
 from keepalive_py.observer.targets import Members, Way, is_observable, names_of
 from keepalive_py.observer.totals import Totals
-from keepalive_py.problem import Problem, merged
+from keepalive_py.observer.watch import Pools, Watch
+from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
 
@@ -29,6 +30,12 @@ UNOBSERVED: Final = Problem(
     "clients_unobserved",
     "observe_clients or redispatch does not work; the checks go on",
     remedy="mend the cause, or remove the keywords",
+)
+STUCK: Final = Problem(
+    "clients_fail",
+    "clients fail at a server that cannot be ejected, because too few others serve",
+    remedy="mend the server, or drain it",
+    severity=Severity.CRITICAL,
 )
 
 
@@ -42,7 +49,7 @@ class Observer(Component):
     ) -> None:
         self._source, self._pools, self._barred = source, pools, barred
         self._rules, self._polls, self._readings = Condition(), Condition(), Condition()
-        self._judge = Judge(source, pools, self._rules.wake)
+        self._watch = Watch(source, pools, self._rules.wake)
         self._config = Config()
         self.totals = Totals(self._config, Members())
         self._released: set[tuple[Way, bytes]] = set()
@@ -57,8 +64,7 @@ class Observer(Component):
             return
         await self._readings.pause()
         members, lost = await asyncio.to_thread(Members, services), self.totals.lost
-        self._judge.configure(members)
-        self._judge.sees_all_answers = session_replication_of(config.extensions) is None
+        self._watch.configure(members, sees_all_answers=session_replication_of(config.extensions) is None)
         self._config, self.totals, self._alone = config, Totals(config, members), None
         self.totals.lost = {service: lost[service] for service in services if service in lost}
         what, remedy = "the clients of tunnels with remcsum cannot be observed", "use csum or nocsum"
@@ -69,18 +75,18 @@ class Observer(Component):
         ]
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=REPAIR_INTERVAL)
         await self._polls.pause()
-        self._polls.start(self._judge.poll, UNOBSERVED, every=0)
+        self._polls.start(self._watch.poll, UNOBSERVED, every=0)
         self._readings.start(self._read, UNOBSERVED, every=lambda: self._read_pause)
 
     async def release(self, *, keep_table: bool) -> None:
-        if self._judge.members.services:
+        if self._watch.members.services:
             for condition in (self._rules, self._polls, self._readings):
                 await condition.end()
-            await self._judge.close()
+            await self._watch.close()
             await self._source.close()
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if self._judge.members.services and self._find_alone() != self._alone:
+        if self._watch.members.services and self._find_alone() != self._alone:
             self._rules.wake()
 
     def problems(self) -> list[Problem]:
@@ -91,32 +97,34 @@ class Observer(Component):
             "the server is ejected, because its clients fail",
             "mend the server; it returns by itself",
         )
-        for service in self._judge.members.services:
+        for service in self._watch.members.services:
             for server in service.servers if service.ejected else ():
                 if server.ejection is not None:
-                    place = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
-                    yield Problem("server_ejected", what, place, str(server.ejection), remedy)
+                    yield Problem(
+                        "server_ejected", what, _place(service, server), str(server.ejection), remedy
+                    )
 
     def _find_alone(self) -> set[ServerState]:
-        """Return the servers with redispatch for whose clients there is no other."""
-        recovering = {server.service for server in self._judge.recovered}
+        """Return the servers with redispatch for whose clients there is no other, and none may return."""
         return {
             server
-            for service in self._judge.members.services
-            if service.usable == 1 and service.vs.redispatch and service not in recovering
+            for service in self._watch.members.services
+            if service.usable == 1 and service.vs.redispatch and not service.ejected
             for server in service.servers
             if server.is_usable
         }
 
     async def _keep_rules(self) -> list[Problem]:
-        members, alone = self._judge.members, self._find_alone()
-        alone.update(
-            server for target in self._judge.failing() for _, server in members.of(target) if server.is_usable
-        )
+        members, alone = self._watch.members, self._find_alone()
+        stuck = self._watch.find_stuck()
+        alone.update(server for _, server, _ in stuck)
         if alone != self._alone:
             self._alone, self._released = alone, _released(members, alone)
         await self._source.keep(self._config, members, self._released)
-        return self._unobservable
+        return self._unobservable + [
+            replace(STUCK, where=_place(service, server), evidence=reason.value)
+            for service, server, reason in stuck
+        ]
 
     async def _read(self) -> list[Problem]:
         totals, barred = self.totals, await self._barred()
@@ -143,6 +151,10 @@ class Observer(Component):
                     f"{sent} of the last {arrived} left this node",
                 )
                 yield Problem("syns_lost", what, vs_name(service.vs), evidence, "run keepalive-ctl doctor")
+
+
+def _place(service: ServiceState, server: ServerState) -> str:
+    return f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
 
 
 def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:

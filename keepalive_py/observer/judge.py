@@ -1,361 +1,388 @@
-"""From a suspicion to an ejection, and back.
+"""From a suspicion to an ejection, and back. Pure.
 
-A target is a suspect if it owes an answer at two polls, and has completed no handshake in between. Clients
-can cause that, so it takes one of these to eject it:
+    CLEAR -owes an answer-> SUSPECT -fails our probe-> WITNESS -a peer accepts-> CONFIRM -fails-> FAILED
+                               '-passes it, and serves no client-> PAUSED
 
-- Our probe fails there, while it passes at another server of the pool: the witness.
-- The server refuses or ignores clients that are known to be answered, and a witness does not.
+A passed probe or a served client ends an examination. The peer accepts between two failures, so a fault of
+this node that begins or ends meanwhile ejects no server.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
+import enum
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.check import NetworkCheckConfig
-from keepalive_py.dataclasses import dataclass
-from keepalive_py.errors import KeepaliveError
+from keepalive_py.config.model import RealServer
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health import ejection
 from keepalive_py.health.events import Event
-from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import Ejection, ServerState, ServiceState
-from keepalive_py.health.verdict import Failed, Reason, Unknown
-from keepalive_py.observer.probe import Probe
-from keepalive_py.observer.source import Counts, Source
+from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
+from keepalive_py.observer.source import Counts
 from keepalive_py.observer.targets import Members, Target
-from keepalive_py.problem import Problem, Severity
-from keepalive_py.system import log
-from keepalive_py.system.conditions import Condition, evidence_of
-from keepalive_py.system.tasks import cancel_and_wait
 
-# Seconds. A client repeats its SYN after one. With DR and TUN each refusal until the ejection is a failure.
+# Seconds. A client repeats its SYN after 1 and 3. With DR and TUN each client fails until the ejection.
 SILENCE, DIRECT_SILENCE = 0.45, 0.2
-MAX_ROUND_TRIP: Final = 1.5  # of a server that has never answered
-SLOW: Final = 0.05  # for an answer
-REST: Final = 0.15  # between two examinations of a target
-DOUBT_TIME: Final = 4.0  # after no server of a pool has answered: they return one by one, as ARP finds them
-REFUSAL_TIME: Final = 0.4  # for which a server must refuse all clients although our probe passes
-TRUST_TIME: Final = 60.0  # for a server that has refused some clients and then served others
-FIRST_PAUSE, MAX_PAUSE = 5.0, 300.0
-TRIAL_INTERVAL, MAX_TRIAL_INTERVAL = 0.25, 5.0
-PROBLEM_TIME: Final = 10.0
-IGNORED_SYNS, IGNORED_AGAIN = 20, 3  # in a row; the second after a witness has served
-MAX_SUSPECTS, MAX_EXAMINATIONS, MAX_WITNESSES = 32, 32, 3  # the first at one poll
+LASTING: Final = 2.5  # after which a fault may cause a failover
+MAX_ROUND_TRIP: Final = 1.0  # a later answer is that to a repeated SYN
+REST: Final = 0.1  # between two probes of a target
+BACK_OFF: Final = 20  # the time for which a target has failed, divided by its rest
+PAUSE, MAX_PAUSE = 5.0, 300.0
+MEMORY: Final = 60.0  # for which something counts that cannot be examined again
+SYNS: Final = 12  # that are not all lost by chance
+SAMPLE: Final = 20  # of the peers, ports or suspects that are asked at a time
+MAX_EXAMINATIONS: Final = 64
 SPREADING: Final = ("rr", "wrr", "lc", "wlc", "sed", "nq", "twos")  # a client cannot aim at one server
 
 
-class Pools(NamedTuple):
-    """The load balancer."""
+class Stage(enum.Enum):
+    CLEAR, SUSPECT, WITNESS, CONFIRM, FAILED, PAUSED = range(6)
 
-    services: Callable[[], Sequence[ServiceState]]
-    on_change: Callable[[Sequence[ServiceState], Sequence[Event]], None]
-    wait_synced: Callable[[], Awaitable[None]]
+
+class Probe(NamedTuple):
+    """So many attempts to connect, spread over `seconds`. Only one with a `grace` can time out."""
+
+    target: Target
+    rs: RealServer
+    attempts: int = 1
+    seconds: float = 0.0
+    grace: float | None = None
+
+
+class Answer(NamedTuple):
+    """The last one of a host."""
+
+    at: float = -math.inf
+    round_trip: float | None = None
+
+
+@dataclass(slots=True)
+class Round:
+    """One call of the judge. The time and the counters go in, and the rest comes out. `moves` has the seconds
+    for which clients have waited at a target."""
+
+    now: float
+    counts: Callable[[Target], Counts]
+    probes: list[Probe] = field(default_factory=list)
+    events: dict[ServiceState, list[Event]] = field(default_factory=dict)
+    moves: dict[Target, float] = field(default_factory=dict)
+
+    def report(self, service: ServiceState, events: list[Event]) -> None:
+        if events:
+            self.events.setdefault(service, []).extend(events)
 
 
 @dataclass(slots=True)
 class Case:
-    """What is known of a target. `first` are its counts `since` it has completed no handshake. `fails`: it
-    cannot be ejected although it does. `by_clients`: its clients fail although our probe passes."""
+    """What is known of a target. `first` are its counts `since` it has served no client, and `fault` is how
+    it seems to fail. An ejection ends at `until` at the latest. A `pause` is doubled for the next one."""
 
     first: Counts
     since: float
-    seen_at: float = -math.inf
-    examined_at: float = -math.inf
-    is_examined: bool = False
-    round_trip: float | None = None
-    trusted_at: float = -math.inf
-    fails: bool = False
-    by_clients: bool = False
+    stage: Stage = Stage.CLEAR
+    fault: Reason | None = None
+    probed_at: float = -math.inf
+    until: float = math.inf
     pause: float = 0.0
-    returned_at: float = -math.inf
+    trusted_until: float = -math.inf
 
 
 class Judge:
-    """`recovered` are the ejected servers that answer again. `on_change` is called when they or the `failing`
-    targets change. `sees_all_answers` is False if an answer can pass another node."""
+    """`stuck` are the targets that fail and cannot be ejected, with the reason and when that was last seen.
+    `sees_all_answers` is False if an answer can pass another node. `draw` takes a random sample."""
 
-    def __init__(self, source: Source, pools: Pools, on_change: Callable[[], None]) -> None:
-        self._source, self._pools, self._on_change = source, pools, on_change
+    def __init__(self, draw: Callable[[list[Any], int], list[Any]]) -> None:
+        self._draw = draw
         self.members = Members()
         self.sees_all_answers = True
-        self.recovered: set[ServerState] = set()
+        self.stuck: dict[Target, tuple[Reason, float]] = {}
         self._cases: dict[Target, Case] = {}
+        self._open: dict[Target, set[Target]] = {}  # all that are not CLEAR, with the peers yet to accept
+        self._answers: dict[bytes, Answer] = {}
         self._doubted_at: dict[ServiceState, float] = {}
-        self._last_waiting: set[Target] = set()
-        self._examinations = 0
-        self._moving: set[Target] = set()
-        self._move_lock = asyncio.Lock()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._findings = Condition()
+        self._waiting: Mapping[Target, float] = {}
 
-    def configure(self, members: Members) -> None:
-        self.members, known = members, self._doubted_at
-        self._doubted_at = {service: known[service] for service in members.services if service in known}
+    def configure(self, turn: Round, members: Members) -> None:
+        """Continue with these servers. The caller has ended all probes."""
+        self.members, hosts = members, members.hosts() if self._answers else ()
         self._cases = {target: case for target, case in self._cases.items() if members.of(target)}
-
-    async def close(self) -> None:
-        await cancel_and_wait(list(self._tasks))
-        self._findings.forget()
-        self.configure(Members())
-
-    def failing(self) -> list[Target]:
-        """Return the targets that fail and still get clients."""
+        self.stuck = {target: each for target, each in self.stuck.items() if target in self._cases}
+        self._answers = {host: each for host, each in self._answers.items() if host in hosts}
+        self._doubted_at = {each: at for each, at in self._doubted_at.items() if turn.now - at < PAUSE}
+        self._open = {}
         for target, case in self._cases.items():
-            if case.fails:
-                self._update(target)
-        return [target for target, case in self._cases.items() if case.fails]
+            case.probed_at = -math.inf
+            if case.stage is Stage.PAUSED:  # the new file may mend the cause
+                case.until = min(case.until, turn.now + PAUSE)
+            if case.stage in (Stage.FAILED, Stage.PAUSED):
+                self._open[target] = set()
+            else:
+                case.stage, case.fault = Stage.CLEAR, None
+        judged = {server for target in self._open for _, server in members.of(target)}
+        for service in members.services:
+            for server in service.servers if service.ejected else ():
+                if server not in judged:
+                    turn.report(service, ejection.readmit(service, server, turn.now, Reason.RELOAD))
 
-    async def poll(self) -> None:
-        """Wait for the next poll, and begin to examine its suspects, the longest neglected first."""
-        waiting, now = await self._source.waiting(), _now()
-        again, self._last_waiting = self._last_waiting.intersection(waiting), set(waiting)
-        due = []
-        for target in again:
-            case = self._cases.get(target)
-            if case is None:
-                due.append((-math.inf, target))
-            elif not case.is_examined and now - max(waiting[target], REST) > case.examined_at:
-                due.append((case.seen_at, target))
-        for _, target in sorted(due, key=lambda each: each[0])[:MAX_SUSPECTS]:
-            case, counts = self._update(target)
-            case.seen_at = now
-            if counts.idle > SLOW and self._examinations < MAX_EXAMINATIONS and self.members.of(target):
-                case.is_examined, case.examined_at = True, now
-                self._examinations += 1
-                self._spawn(self._examine(target, case, counts))
+    def on_poll(self, turn: Round, waiting: Mapping[Target, float]) -> None:
+        """`waiting` are the targets that owe an answer, with the age of their last SYN."""
+        before, self._waiting = self._waiting, waiting
+        examined = self._follow_open_cases(turn)
+        suspects = [
+            target
+            for target, age in waiting.items()
+            if target in before and target not in self._open and examined[target.host] < SYNS
+            if target not in self._cases or turn.now - max(age, REST) > self._cases[target].probed_at
+        ]
+        for target in self._sample(suspects)[: max(0, MAX_EXAMINATIONS - examined.total())]:
+            if self.members.of(target) and self._look(turn, target).idle > REST / 2:
+                self._suspect(turn, target, math.inf)
 
-    def _update(self, target: Target) -> tuple[Case, Counts]:
-        counts, now = self._source.counts(target), _now()
-        case = self._cases.setdefault(target, Case(counts, now))
-        if counts.completed != case.first.completed:
-            is_partial = counts.refused > case.first.refused and now - case.since < REFUSAL_TIME * 5
-            if is_partial and not case.by_clients:
-                case.trusted_at = now
-            for service, server in self.members.of(target) if case.fails else ():
-                self._findings.clear(_place(service, server))
-            case.first, case.since, case.fails, case.by_clients = counts, now, False, False
-        return case, counts
+    def on_result(self, turn: Round, target: Target, verdict: Verdict, took: float) -> None:
+        """Handle the result of a probe. An answer can follow its timeout."""
+        self._note_answer(turn.now, target, verdict, took)
+        if target in self._open and self._cases[target].stage is not Stage.PAUSED and self.members.of(target):
+            case = self._cases[target]
+            if not self._is_ejected(target):
+                self._look(turn, target)
+            if isinstance(verdict, Failed):
+                self._on_failure(turn, target, case, verdict.reason)
+            elif isinstance(verdict, Passed) and case.stage is Stage.SUSPECT:
+                self._judge_by_clients(turn, target, case)
+            elif isinstance(verdict, Passed) or case.stage is not Stage.FAILED:
+                self._acquit(turn, target)
+        for suspect, peers in self._open.items() if isinstance(verdict, Passed) else ():
+            if target in peers:
+                peers.remove(target)
+                if self._cases[suspect].stage is Stage.WITNESS and self.members.of(suspect):
+                    grace = 2 * max(self._round_trip(suspect), self._answers[target.host].round_trip or 0)
+                    self._examine(turn, suspect, Stage.CONFIRM, grace)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        def on_done(task: asyncio.Task[None]) -> None:
-            self._tasks.discard(task)
-            with log.guard("the observer of clients"), contextlib.suppress(asyncio.CancelledError):
-                task.result()
+    def review_stuck(self, turn: Round) -> None:
+        """Forget those that serve again, or have no more clients."""
+        for target, (_, seen_at) in list(self.stuck.items()):
+            self._look(turn, target)
+            if turn.now - seen_at > 2 * PAUSE:
+                self.stuck.pop(target, None)
 
-        task = asyncio.create_task(work, name="observer")
-        self._tasks.add(task)
-        task.add_done_callback(on_done)
+    def _follow_open_cases(self, turn: Round) -> Counter[bytes]:
+        """Act on the time that has passed, and return the number of examinations at each host."""
+        examined, trials = Counter[bytes](), dict[object, list[Target]]()
+        for target in list(self._open):
+            case = self._cases[target]
+            if case.stage not in (Stage.FAILED, Stage.PAUSED):
+                examined[target.host] += 1
+                if case.stage is Stage.WITNESS and self.members.of(target):
+                    self._await_witness(turn, target, case)
+            elif turn.now >= case.until or not self._is_in_use(target):
+                self._acquit(turn, target)
+            elif turn.now - case.probed_at >= min(max(REST, (turn.now - case.since) / BACK_OFF), PAUSE):
+                case.probed_at = turn.now
+                self._eject(turn, target, case)
+                if case.stage is Stage.FAILED:
+                    is_heard = self._is_heard(target, case.since)
+                    trials.setdefault(target if is_heard else target.host, []).append(target)
+        chosen = [self._draw(ports, 1)[0] for ports in trials.values()]
+        turn.probes += (self._probe(each) for each in self._sample(chosen, MAX_EXAMINATIONS))
+        return examined
 
     # ------------------------------------------------------------ examination
 
-    async def _examine(self, target: Target, case: Case, counts: Counts) -> None:
-        try:
-            members = self.members.of(target)
-            if members and (reason := await self._find_fault(target, case, counts, members)):
-                await self._eject(target, case, reason)
-        except (KeepaliveError, OSError) as error:
-            what = "cannot examine a server whose clients may fail"
-            problem = Problem(
-                "clients_unobserved", what, "", evidence_of(error), "mend the cause on this node"
-            )
-            self._findings.report(problem, lasts=PROBLEM_TIME)
-        finally:
-            case.is_examined = False
-            self._examinations -= 1
+    def _look(self, turn: Round, target: Target) -> Counts:
+        """Read its counts. A served client acquits it, unless that is a latecomer after the ejection."""
+        counts = turn.counts(target)
+        case = self._cases.setdefault(target, Case(counts, turn.now))
+        if counts.completed != case.first.completed and not self._is_ejected(target):
+            if case.fault is Reason.REFUSED and case.stage in (Stage.CLEAR, Stage.SUSPECT):
+                case.trusted_until = case.since + MEMORY  # it bars only some clients
+            case.pause = 0.0
+            self._acquit(turn, target)
+        return counts
 
-    async def _find_fault(
-        self, target: Target, case: Case, before: Counts, members: Sequence[tuple[ServiceState, ServerState]]
-    ) -> Reason | None:
-        service, server = max(members, key=lambda member: member[0].usable)
-        half = (SILENCE if target.way.sees_answers else DIRECT_SILENCE) / 2
-        if case.round_trip is None:  # a slow server would have been examined before its first answer
-            case.round_trip = 0.0 if before.completed else _fastest_check(server)
-        round_trip, witness = case.round_trip, None
-        with Probe(self._source, target, server.rs) as probe:
-            if not (await probe.run(half)).has_passed:
-                witness = await self._find_witness(target, service, server)
-                await probe.run(half, grace=2 * max(round_trip, witness or 0))
-        if probe.has_passed:
-            await self._learn_round_trip(target, case, server, probe.took)
-        if isinstance(probe.verdict, Unknown):
-            raise KeepaliveError(probe.verdict.detail)
-        _, counts = self._update(target)
-        if counts.completed != before.completed:
-            return None
-        reason = probe.verdict.reason if isinstance(probe.verdict, Failed) else Reason.TIMEOUT
-        is_certain = (
-            reason is Reason.REFUSED or _now() - self._doubted_at.get(service, -math.inf) > DOUBT_TIME
+    def _suspect(self, turn: Round, target: Target, until: float) -> None:
+        self._open[target], self._cases[target].until = set(), until
+        self._examine(turn, target, Stage.SUSPECT, self._round_trip(target))
+
+    def _examine(self, turn: Round, target: Target, stage: Stage, grace: float) -> None:
+        self._cases[target].stage, self._cases[target].probed_at = stage, turn.now
+        turn.probes.append(self._probe(target, SYNS, grace))
+
+    def _on_failure(self, turn: Round, target: Target, case: Case, fault: Reason) -> None:
+        if case.stage is Stage.SUSPECT:
+            case.stage, case.fault = Stage.WITNESS, fault
+            case.since, case.probed_at = case.probed_at, turn.now
+            peers = self._sample_peers(target)
+            ports = self._sample(self.members.beside(target)) if fault is Reason.TIMEOUT else []
+            self._open[target] = set(peers)
+            for group in (peers, ports):
+                turn.probes += (self._probe(each, 1 + SYNS // len(group)) for each in group)
+        elif case.stage is Stage.CONFIRM:
+            doubted_at = self._doubted_at.get(self._member(target)[0], -math.inf)
+            if fault is Reason.REFUSED or turn.now - doubted_at > PAUSE:
+                self._convict(turn, target, case, fault)
+            else:  # after a fault of this node the servers return one by one, as ARP finds them
+                self._acquit(turn, target)
+        elif case.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
+            case.fault = fault
+
+    def _await_witness(self, turn: Round, target: Target, case: Case) -> None:
+        peers, fault = self._open[target], case.fault
+        times = (self._answers.get(each.host, Answer()).round_trip or 0 for each in peers)
+        if turn.now - case.probed_at < SILENCE + min(times, default=-math.inf):
+            return
+        if peers and not any(self._is_heard(each, case.since) for each in peers):
+            self._doubted_at[self._member(target)[0]] = turn.now
+        case.first = case.first._replace(known=self._look(turn, target).known)
+        if case.stage is Stage.WITNESS:
+            self._judge_by_clients(turn, target, case)  # all servers may bar this node
+            if target not in self._open:
+                case.fault = None
+                if fault is not None and fault is not Reason.TIMEOUT:
+                    self.stuck[target] = fault, turn.now
+
+    def _judge_by_clients(self, turn: Round, target: Target, case: Case) -> None:
+        """End an examination in which our probe has shown no fault."""
+        counts, vs, lasted = turn.counts(target), self._member(target)[0].vs, turn.now - case.since
+        has_passed, case.stage = case.stage is Stage.SUSPECT, Stage.CLEAR
+        del self._open[target]
+        is_spread = self.sees_all_answers and vs.scheduler in SPREADING and not vs.persistence_timeout
+        if refuses := counts.refused > case.first.refused:
+            case.fault = Reason.REFUSED
+            if lasted < SILENCE or turn.now < case.trusted_until:
+                return
+        elif not is_spread or counts.known - case.first.known < SYNS or lasted < SILENCE:
+            return
+        has_witness = any(
+            turn.counts(each).idle < min(lasted / 2, LASTING)
+            or (
+                refuses and has_passed and each not in self._waiting
+            )  # all clients may be bound to the suspect
+            for each in self._sample_peers(target)
+            if not self._is_ejected(each)
         )
-        if not probe.has_passed and witness is not None and is_certain:
-            case.by_clients = False
-            return reason
-        found = await self._judge_by_clients(
-            target, case, before, service, server, is_reachable=probe.has_passed
-        )
-        if found is None and not probe.has_passed and witness is None and reason is not Reason.TIMEOUT:
-            self._give_up(case, service, server, reason)
-        return found
+        if has_witness and case.fault is not None:
+            case.pause = min(2 * case.pause, MAX_PAUSE) or PAUSE
+            case.stage, case.until, self._open[target] = Stage.PAUSED, turn.now + case.pause, set()
+            self._eject(turn, target, case)
+        elif refuses:
+            self.stuck[target] = Reason.REFUSED, turn.now
+        else:  # a fault of this node may just have ended, so it has to ignore as many again
+            case.fault = Reason.TIMEOUT if has_witness else None
+            case.first = case.first._replace(known=counts.known)
 
-    async def _learn_round_trip(self, target: Target, case: Case, server: ServerState, took: float) -> None:
-        """A slow answer is measured again: the probe may have repeated its SYN, or this process was busy."""
-        if took > SLOW and not 0.7 * took < (case.round_trip or 0) < 1.3 * took:
-            with Probe(self._source, target, server.rs) as again:
-                took = again.took if (await again.run(took, attempts=4)).has_passed else took
-        case.round_trip = took
+    # ------------------------------------------------------------ verdicts
 
-    async def _judge_by_clients(
-        self, target: Target, case: Case, counts: Counts, service: ServiceState, server: ServerState,
-        *, is_reachable: bool,
-    ) -> Reason | None:  # fmt: skip
-        """`counts` are from before our probe, so their answers are overdue if it has passed."""
-        vs, lasted = service.vs, _now() - case.since
-        refuses = counts.refused > case.first.refused and _now() - case.trusted_at > TRUST_TIME
-        ignores = counts.known - case.first.known >= (IGNORED_AGAIN if case.by_clients else IGNORED_SYNS)
-        ignores &= is_reachable and self.sees_all_answers and counts.refused == case.first.refused
-        ignores &= vs.scheduler in SPREADING and not vs.persistence_timeout
-        if lasted < REFUSAL_TIME or not (refuses or ignores):
-            return None
-        others = [each for each, peer in self._peers(target, service, server) if peer.is_usable]
-        content = [each for each in others if each not in self._last_waiting]
-        has_witness = any(self._source.counts(each).idle < min(lasted / 2, MAX_ROUND_TRIP) for each in others)
-        if refuses and content and not has_witness:  # all clients may be bound to the suspect
-            has_witness = await self._find_witness(target, service, server) is not None
-        if ignores and has_witness and not case.by_clients:
-            # A fault of this node may just have ended, so some more SYNs have to be ignored.
-            case.by_clients, case.first = True, case.first._replace(known=self._source.counts(target).known)
-            return None
-        reason = Reason.REFUSED if refuses else Reason.TIMEOUT
-        if refuses and not has_witness:
-            self._give_up(case, service, server, reason)
-        case.by_clients |= has_witness
-        return reason if has_witness else None
+    def _convict(self, turn: Round, target: Target, case: Case, fault: Reason) -> None:
+        """Eject it, and the other ports of a silent host; and examine the peers that have not accepted. No
+        client has shown their fault, and they may only bar our probes, so their ejection has an end."""
+        peers, ends = self._open[target], {target: case.until}
+        if fault is Reason.TIMEOUT and not self._is_heard(target, case.since):
+            ends |= dict.fromkeys(self.members.beside(target), turn.now + MEMORY)
+        for port, until in ends.items():
+            if port == target or self._is_idle(turn, port, case.since):
+                own = self._cases[port]
+                own.stage, own.fault, own.since, own.until = Stage.FAILED, fault, case.since, until
+                own.probed_at, self._open[port] = turn.now, set()
+                self._eject(turn, port, own)
+                if not all(server.is_usable for _, server in self.members.of(port)):  # also by its check
+                    turn.moves[port] = turn.now - case.since
+        if fault is not Reason.TIMEOUT:  # these answer at once, and need not wait for their turn
+            peers |= {each for each in self._waiting if each.host == target.host}
+        for peer in sorted(peers - self._open.keys(), key=lambda each: each.key):
+            if self._is_idle(turn, peer, case.since) and not self._member(peer)[1].rs.is_backup:
+                self._suspect(turn, peer, math.inf if peer in self._waiting else turn.now + MEMORY)
 
-    def _peers(
-        self, target: Target, service: ServiceState, server: ServerState
-    ) -> Iterator[tuple[Target, ServerState]]:
-        """Yield some servers that could take its clients, first those that owe no answer."""
-        virtual, busy = service.vs.endpoint and service.vs.endpoint.address, []
-        count = 0
-        for peer in service.servers:
-            is_able = peer is not server and (peer.is_usable or peer in self.recovered)
-            if is_able and (other := target.at(peer.rs, virtual or None)):
-                if other in self._last_waiting:
-                    busy.append((other, peer))
-                    continue
-                yield other, peer
-                if (count := count + 1) == MAX_WITNESSES:
-                    return
-        yield from busy[: MAX_WITNESSES - count]
+    def _eject(self, turn: Round, target: Target, case: Case) -> None:
+        """Take it out of each service that allows that by now."""
+        assert case.fault is not None
+        now, by_clients = turn.now, case.stage is Stage.PAUSED
+        is_brief = now - case.since < LASTING
+        self.stuck.pop(target, None)
+        for service, server in self.members.of(target):
+            if not is_brief:
+                turn.report(service, ejection.confirm(service, server, now))
+            if not server.is_usable:
+                continue
+            if not by_clients and not ejection.may_eject(service, server):
+                self._end_pauses(turn, service)
+            if not ejection.may_eject(service, server, by_clients=by_clients):
+                self.stuck[target] = case.fault, now
+            elif not (is_brief and case.fault is Reason.TIMEOUT and ejection.must_wait(service, server)):
+                failed = max(0, turn.counts(target).begun - case.first.begun) + 1
+                verdict = Ejection(case.fault, failed, now, case.until if by_clients else now, is_brief)
+                turn.report(service, ejection.eject(service, server, verdict))
+                turn.moves[target] = now - case.since
 
-    async def _find_witness(self, target: Target, service: ServiceState, server: ServerState) -> float | None:
-        """Return the seconds until another server has accepted our probe, or None. If all are overdue, this
-        node may be at fault."""
-        began, peers = _now(), list(self._peers(target, service, server))
-        round_trips = [self._cases[each].round_trip or 0 if each in self._cases else 0 for each, _ in peers]
-        overdue = asyncio.get_running_loop().call_later(
-            SILENCE + 1.5 * min(round_trips, default=0), lambda: self._doubted_at.update({service: _now()})
-        )
-        with contextlib.ExitStack() as stack:
-            stack.callback(overdue.cancel)
-            runs = []
-            for other, peer in peers:
-                probe = stack.enter_context(Probe(self._source, other, peer.rs))
-                runs.append(asyncio.create_task(probe.run(SILENCE, grace=MAX_ROUND_TRIP)))
-                stack.callback(runs[-1].cancel)
-            for run in asyncio.as_completed(runs):
-                if (await run).has_passed:
-                    return _now() - began
-        return None
+    def _end_pauses(self, turn: Round, service: ServiceState) -> None:
+        """A server that accepts our probe is better than one that does not."""
+        for target in self._open if service.ejected else ():
+            case = self._cases[target]
+            if case.stage is Stage.PAUSED and service in dict(self.members.of(target)):
+                case.until = turn.now
 
-    # ------------------------------------------------------------ ejection
+    def _acquit(self, turn: Round, target: Target) -> None:
+        case, counts = self._cases[target], turn.counts(target)
+        for service, server in self.members.of(target) if case.stage in (Stage.FAILED, Stage.PAUSED) else ():
+            turn.report(service, ejection.readmit(service, server, turn.now, Reason.TRIAL))
+        case.stage, case.fault, case.first, case.since = Stage.CLEAR, None, counts, turn.now
+        self._open.pop(target, None)
+        self.stuck.pop(target, None)
 
-    async def _eject(self, target: Target, case: Case, reason: Reason) -> None:
-        now, counts, members = _now(), self._source.counts(target), self.members.of(target)
-        if any(server.is_usable for _, server in members) and not case.fails:
-            is_again = now - case.returned_at < TRUST_TIME + case.pause
-            case.pause = min(2 * case.pause, MAX_PAUSE) if is_again else FIRST_PAUSE
-        ejected = Ejection(
-            reason, counts.begun - case.first.begun + 1, now, now + (case.pause or FIRST_PAUSE)
-        )
-        case.fails = False
-        for service, server in members:
-            events: list[Event] = []
-            if server.is_usable and not ejection.may_eject(service, server):
-                for peer in self.recovered.intersection(service.servers):
-                    events += ejection.readmit(service, peer, now, Reason.NEEDED)
-            if server.is_usable and ejection.may_eject(service, server):
-                events += ejection.eject(service, server, ejected)
-                self._findings.clear(_place(service, server))
-                self._spawn(self._try_again(target, case, service, server))
-            elif server.is_usable:
-                self._give_up(case, service, server, reason)
-            if events:
-                self._pools.on_change([service], events)
-        if any(service.vs.redispatch and not server.is_usable for service, server in members):
-            await self._move_clients(target)
+    # ------------------------------------------------------------ facts
 
-    async def _move_clients(self, target: Target) -> None:
-        """One reading of conntrack serves all targets that wait for it."""
-        await self._pools.wait_synced()
-        self._moving.add(target)
-        async with self._move_lock:
-            targets, self._moving = self._moving, set()
-            if targets:
-                await self._source.move_clients(targets)
+    def _member(self, target: Target) -> tuple[ServiceState, ServerState]:
+        """Return its place in the largest pool."""
+        return max(self.members.of(target), key=lambda member: member[0].usable + member[0].ejected)
 
-    def _give_up(self, case: Case, service: ServiceState, server: ServerState, reason: Reason) -> None:
-        if server.is_usable:
-            what = "clients fail at a server that cannot be ejected, because too few others serve"
-            place, remedy = _place(service, server), "mend the server, or drain it"
-            problem = Problem("clients_fail", what, place, reason.value, remedy, Severity.CRITICAL)
-            self._findings.report(problem, lasts=PROBLEM_TIME)
-            case.fails = True
-            self._on_change()
+    def _sample(self, targets: list[Target], count: int = SAMPLE) -> list[Target]:
+        """The order of the file must not matter: it follows the racks."""
+        return self._draw(sorted(targets, key=lambda each: each.key), min(count, len(targets)))
 
-    async def _try_again(
-        self, target: Target, case: Case, service: ServiceState, server: ServerState
-    ) -> None:
-        """Take the server back after its pause or a restart, unless our probe still fails."""
-        ejected, has_stumbled, probe_at = server.ejection, False, 0.0
-        assert ejected is not None
-        while True:
-            await asyncio.sleep(TRIAL_INTERVAL)
-            stumbles = any(isinstance(checker.last, Failed) for checker in server.checkers)
-            has_restarted, has_stumbled = has_stumbled and not stumbles, has_stumbled or stumbles
-            if not case.by_clients and _now() >= probe_at:
-                await self._probe_ejected(target, case, server)
-                probe_at = _now() + min((_now() - ejected.since) / 20, MAX_TRIAL_INTERVAL)
-            if server.ejection is not ejected or server.service is None:
-                break
-            if (case.by_clients or server in self.recovered) and (
-                has_restarted or _now() >= ejected.trial_at
-            ):
-                self._pools.on_change([service], ejection.readmit(service, server, _now(), Reason.TRIAL))
-                break
-        self.recovered.discard(server)
-        case.returned_at = case.since = _now()
-        with contextlib.suppress(KeepaliveError, OSError):  # the next poll reports it
-            case.first = self._source.counts(target)
+    def _sample_peers(self, target: Target) -> list[Target]:
+        service, server = self._member(target)
+        virtual = service.vs.endpoint.address if service.vs.endpoint else None
+        able = [each for each in service.servers if each is not server and (each.is_usable or each.ejection)]
+        chosen = self._draw(able, SAMPLE) if len(able) > SAMPLE else able
+        peers = (target.at(each.rs, virtual) for each in chosen)
+        return self._sample([each for each in peers if each and each != target and self.members.of(each)])
 
-    async def _probe_ejected(self, target: Target, case: Case, server: ServerState) -> None:
-        with Probe(self._source, target, server.rs) as probe:
-            await probe.run(MAX_ROUND_TRIP, attempts=4)
-        if probe.has_passed:
-            await self._learn_round_trip(target, case, server, probe.took)
-        if probe.has_passed != (server in self.recovered):
-            self.recovered ^= {server}
-            self._on_change()
+    def _probe(self, target: Target, attempts: int = 1, grace: float | None = None) -> Probe:
+        seconds = (SILENCE if target.way.sees_answers else DIRECT_SILENCE) / 2
+        return Probe(target, self._member(target)[1].rs, attempts, seconds, grace)
 
+    def _note_answer(self, now: float, target: Target, verdict: Verdict, took: float) -> None:
+        if isinstance(verdict, Passed) and took < MAX_ROUND_TRIP:
+            self._answers[target.host] = Answer(now, took)
+        elif isinstance(verdict, Passed) or verdict.reason is Reason.REFUSED:
+            self._answers[target.host] = self._answers.get(target.host, Answer())._replace(at=now)
 
-def _now() -> float:
-    return asyncio.get_running_loop().time()
+    def _round_trip(self, target: Target) -> float:
+        """A slow server is examined before it has served its first client."""
+        answer = self._answers.get(target.host, Answer())
+        if answer.round_trip is not None:
+            return answer.round_trip
+        bound = 0.0 if self._cases[target].first.completed else _fastest_check(self._member(target)[1])
+        self._answers[target.host] = answer._replace(round_trip=bound)
+        return bound
 
+    def _is_heard(self, target: Target, since: float) -> bool:
+        return self._answers.get(target.host, Answer()).at > since
 
-def _place(service: ServiceState, server: ServerState) -> str:
-    return f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+    def _is_ejected(self, target: Target) -> bool:
+        return target in self._open and any(server.ejection for _, server in self.members.of(target))
+
+    def _is_in_use(self, target: Target) -> bool:
+        members = self.members.of(target)
+        return any(each.ejection or each.is_usable or target in self._waiting for _, each in members)
+
+    def _is_idle(self, turn: Round, target: Target, since: float) -> bool:
+        """Return whether it may get clients, and has served none since then."""
+        is_usable = any(server.is_usable for _, server in self.members.of(target))
+        return is_usable and self._look(turn, target).idle >= turn.now - since
 
 
 def _fastest_check(server: ServerState) -> float:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable, Collection
@@ -21,12 +22,13 @@ from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.net import Address, family_of
+from keepalive_py.net import Address, Protocol, family_of
 from keepalive_py.observer import rules
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.source import Counts, Reading
-from keepalive_py.observer.targets import Members, Target, Way
+from keepalive_py.observer.targets import Members, Target, Way, exempt_services
 from keepalive_py.observer.totals import service_keys
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.switch_interval import short_switch_interval
 
 POLL_INTERVAL, MAX_POLL_INTERVAL = 0.05, 0.25  # s
@@ -42,11 +44,12 @@ REASONS: Final = {
 class KernelSource:
     """A `Source`. `reschedule` has IPVS choose again for a SYN whose server has weight 0."""
 
-    def __init__(self, dataplane: str, relay: Relay, reschedule: Callable[[], None]) -> None:
+    def __init__(self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]) -> None:
         self._dataplane, self._relay, self._reschedule = dataplane, relay, reschedule
         self._namespace: str | None = None
         self._members, self._base = Members(), Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
+        self._exempt: list[ServiceKey] = []
         self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
         self._table: NamedTable | None = None  # for threads
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
@@ -91,9 +94,10 @@ class KernelSource:
             has_syn_proxy=any(vs.syn_proxy for vs in blocks),
             redispatches=any(vs.redispatch for vs in blocks),
         )
-        return rules.table(
-            members.by_way, (key for vs in blocks for key in service_keys(vs, config)), options
-        )
+        exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
+        self._exempt = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
+        observed = (key for vs in blocks for key in service_keys(vs, config))
+        return rules.table(members.by_way, observed, options, self._exempt)
 
     def _beat(self) -> None:
         self._beat_at = time.monotonic()
@@ -163,6 +167,10 @@ class KernelSource:
                     probe.bind((str(_source_of(rs) or ""), 0))
                 except OSError:  # the checks report that
                     probe.bind(("", 0))
+                # A reset takes the place of the handshake's last ACK, so the application gets no connection.
+                # sshd and MySQL bar an address whose connections say nothing.
+                probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 if target.virtual is not None and target.way.inner is target.way.family:
                     stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
                 await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))
@@ -173,11 +181,14 @@ class KernelSource:
             return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
         return PASSED
 
-    async def move_clients(self, targets: Collection[Target]) -> None:
-        self._reschedule()
+    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+        self._reschedule(waited)
+        spared = {(key.endpoint.address.packed, key.endpoint.port) for key in self._exempt if key.endpoint}
         if servers := {(each.server.packed, each.port) for each in targets if each.way.sees_answers}:
             with short_switch_interval():
-                await asyncio.to_thread(run_in, self._namespace, lambda: flows.delete_unanswered(servers))
+                await asyncio.to_thread(
+                    run_in, self._namespace, lambda: flows.delete_unanswered(servers, spared)
+                )
 
     async def close(self) -> None:
         table, opened = self._table, (self._reader, self._heartbeat)

@@ -3,48 +3,69 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
-from keepalive_py.config.model import RealServer
-from keepalive_py.health.verdict import Passed, Verdict
+from keepalive_py.health.verdict import Failed, Reason, Verdict
+from keepalive_py.observer.judge import MAX_ROUND_TRIP, Probe
 from keepalive_py.observer.source import Source
 from keepalive_py.observer.targets import Target
 
-ATTEMPTS: Final = 12  # of one `run`
+ATTEMPT_TIME: Final = 2 * MAX_ROUND_TRIP
 
 
-class Probe:
-    """A context manager. `verdict` is None until an attempt has ended; `took` are the seconds of that one."""
+class Prober:
+    """Runs the judge's probes. The first answer of a target ends all attempts at it. `on_result` also gets
+    the seconds that the answer took."""
 
-    def __init__(self, source: Source, target: Target, rs: RealServer) -> None:
-        self._source, self._target, self._rs = source, target, rs
-        self._attempts: list[asyncio.Task[None]] = []
-        self.verdict: Verdict | None = None
-        self.took = 0.0
+    def __init__(self, source: Source, on_result: Callable[[Target, Verdict, float], None]) -> None:
+        self._source, self._on_result = source, on_result
+        self._timers: dict[Target, asyncio.TimerHandle] = {}  # for the next attempt, or the timeout
+        self._attempts: dict[Target, set[asyncio.Task[None]]] = {}
 
-    def __enter__(self) -> Probe:
-        return self
+    def start(self, probe: Probe) -> None:
+        """A probe that is under way yields only to one that can time out."""
+        if probe.target in self._timers:
+            if probe.grace is None:
+                return
+            self._timers[probe.target].cancel()
+        self._send(probe, probe.attempts)
 
-    def __exit__(self, *_: object) -> None:
-        for attempt in self._attempts:
+    def cancel(self) -> list[asyncio.Task[None]]:
+        """End all probes without a result, and return the tasks that have yet to close their sockets."""
+        return [task for target in (*self._timers, *self._attempts) for task in self._end(target)]
+
+    def _send(self, probe: Probe, left: int) -> None:
+        """Each step takes a turn of the event loop, so a stall of this process is no timeout."""
+        target, loop = probe.target, asyncio.get_running_loop()
+        self._timers.pop(target, None)
+        if not left:
+            self._on_result(target, Failed(Reason.TIMEOUT), 0.0)
+            return
+        self._attempts.setdefault(target, set()).add(loop.create_task(self._attempt(probe), name="probe"))
+        pause = probe.seconds / probe.attempts
+        if left > 1:
+            self._timers[target] = loop.call_later(pause, self._send, probe, left - 1)
+        elif probe.grace is not None:
+            self._timers[target] = loop.call_later(pause + probe.grace, self._send, probe, 0)
+
+    async def _attempt(self, probe: Probe) -> None:
+        target, clock = probe.target, asyncio.get_running_loop().time
+        began, attempts = clock(), self._attempts[target]
+        try:
+            async with asyncio.timeout(ATTEMPT_TIME):
+                verdict = await self._source.connect(target, probe.rs)
+        except TimeoutError:
+            return
+        finally:
+            attempts -= {asyncio.current_task()}
+        self._end(target)
+        self._on_result(target, verdict, clock() - began)
+
+    def _end(self, target: Target) -> set[asyncio.Task[None]]:
+        if timer := self._timers.pop(target, None):
+            timer.cancel()
+        attempts = self._attempts.pop(target, set())
+        for attempt in attempts:
             attempt.cancel()
-
-    @property
-    def has_passed(self) -> bool:
-        return isinstance(self.verdict, Passed)
-
-    async def run(self, seconds: float, *, attempts: int = ATTEMPTS, grace: float = 0.0) -> Probe:
-        """Spread attempts over `seconds`, and give the last `grace` more. Return at the first verdict."""
-        for left in reversed(range(attempts)):
-            if self.verdict is None:
-                self._attempts.append(asyncio.create_task(self._attempt()))
-                timeout = seconds / attempts + (0 if left else grace)
-                await asyncio.wait(self._attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-        return self
-
-    async def _attempt(self) -> None:
-        clock = asyncio.get_running_loop().time
-        began = clock()
-        verdict = await self._source.connect(self._target, self._rs)
-        if not self.has_passed:
-            self.verdict, self.took = verdict, clock() - began
+        return attempts

@@ -4,7 +4,8 @@ A SYN puts its server into the set `waiting` for WAIT_TIME, and a completed hand
 ANSWERED_TIME. So the set has little but the servers that owe an answer, and only it is polled. Deleting the
 element instead would leave one for each connection in the same hash chain, until the kernel sweeps.
 
-With NAT the server's SYN-ACK completes a handshake. With DR and TUN we see only the client's first ACK.
+With NAT the server's first SYN-ACK completes a handshake. With DR and TUN we see only the client's first ACK.
+A connection is `pending` until then, so that a repeated packet does not count.
 
 A connection's refusals are dropped for HOLD_TIME and pass afterwards, and only while the daemon's heartbeat
 arrives. That is a datagram, since a changed set would make every owner of a table compare it again.
@@ -22,7 +23,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN, Field, load
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, SLOT, Chain, Hook, Objects, Set
-from keepalive_py.kernel.codecs.nftables import LENGTH
+from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.net import Family, Protocol
 from keepalive_py.observer.targets import Way
 from keepalive_py.plan.table import ServiceKey
@@ -32,8 +33,8 @@ from keepalive_py.wire import probes
 WAIT_TIME, ANSWERED_TIME, SWEEP_INTERVAL = 1.5, 0.02, 0.25
 COUNT_TIME: Final = 86400  # for which an idle counter is kept
 CLIENT_TIME: Final = 60  # for which a client is known to be answered
-ACK_TIME: Final = 5  # for which a client's first ACK is awaited
-HOLD_TIME, PASS_TIME = 1.5, 8
+ACK_TIME: Final = 5  # for which the end of a handshake is awaited
+HOLD_TIME, PASS_TIME, EXEMPT_TIME = 1.5, 8, 0.5
 HEARTBEAT_TIME: Final = 1
 HEARTBEAT_MARK: Final = 0x6B700042
 MAX_CLIENTS, MAX_CONNECTIONS = 4096, 1 << 16
@@ -86,10 +87,12 @@ class Packet(NamedTuple):
         return self.match + load(self.flags) + rule.mask(bytes([among])) + rule.compare(bytes([flags]))
 
 
-def table(servers: Names, services: Iterable[ServiceKey], options: Options) -> Objects:
-    """Return the table with no server released."""
+def table(
+    servers: Names, services: Iterable[ServiceKey], options: Options, exempt: Iterable[ServiceKey] = ()
+) -> Objects:
+    """Return the table with no server released. The clients of `exempt` services get all refusals."""
     built = Objects()
-    _count_arrivals(built, services, options)
+    _count_arrivals(built, services, options, _note_exempt_clients(built, exempt))
     forward, leave = list[bytes](), list[bytes]()
     output = [IS_PLAIN + ACCEPT] if all(way.sees_answers for way in servers) else []
     for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
@@ -120,8 +123,26 @@ def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objec
     return built
 
 
-def _count_arrivals(built: Objects, services: Iterable[ServiceKey], options: Options) -> None:
-    rules = [rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT] if options.has_syn_proxy else []
+def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list[bytes]:
+    """A refusal names the server and not the service, and IPVS works without conntrack. For ICMP the address
+    must do, since nft(8) gives the quoted port another type."""
+    rules = []
+    for kind, name in add_service_sets(built, "exempt", services):
+        note, client = b"", (rule.SOURCE[kind.family], rule.SOURCE_PORT)
+        for prefix, key in (("", client), ("icmp_", client[:1])):
+            clients = f"{prefix}exempt_clients{DIGIT[kind.family]}"
+            built.sets[clients] = Set(
+                key, flags=EXPIRING, size=MAX_CONNECTIONS, sweep_interval=SWEEP_INTERVAL
+            )
+            note += load(*key) + rule.keep_in(clients, EXEMPT_TIME)
+        rules.append(rule.only(kind.family, Protocol.TCP) + load(*kind.in_packet) + rule.is_in(name) + note)
+    return rules
+
+
+def _count_arrivals(
+    built: Objects, services: Iterable[ServiceKey], options: Options, rules: list[bytes]
+) -> None:
+    rules += [rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT] if options.has_syn_proxy else []
     for kind, name in add_service_sets(built, "services", services):
         key, counters = (
             load(*kind.in_packet),
@@ -152,20 +173,17 @@ class _Rules:
         before, actions = [], [self._wait(target, WAIT_TIME)] if waits else []
         if step != "wait" and way.method is not Forwarding.TUN:
             before.append(rule.FROM_THIS_HOST + ACCEPT)  # its answer is not forwarded
+        if waits:
+            pending = self._set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
+            before.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
         if counts:
-            known = (
-                self._is_answered(packet.client[0]) + self._count("known", target)
-                if way.sees_answers
-                else b""
-            )
+            known = b""
+            if way.sees_answers:  # the answer to one that has found no room would not count
+                known = self._is_answered(packet.client[0]) + self._has("pending", connection)
+                known += self._count("known", target)
             actions.append(self._count("begun", target) + known)
         if not way.sees_answers:
-            before.append(self._keep("pending", connection, ACK_TIME))
-            done = (
-                load(*connection) + rule.delete_from(self._name("pending")) + b"".join(self._complete(target))
-            )
-            is_first = packet.has_flags(ACK, SYN | ACK | RST) + self._has("pending", connection)
-            yield is_first + done + ACCEPT
+            yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete(packet)) + ACCEPT
         elif step == "begin" and self._options.has_syn_proxy and self._options.redispatches:
             # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
             is_proxied = load(ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
@@ -185,11 +203,11 @@ class _Rules:
         family = self._way.family
         server, server_port, client, client_port = rule.ENDS[family]
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
-        done = b"".join(self._complete(packet.target)) + self._keep("clients", (client,), CLIENT_TIME)
+        done = b"".join(self._complete(packet)) + self._keep("clients", (client,), CLIENT_TIME)
+        yield packet.has_flags(SYN | ACK) + done + ACCEPT
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
         for suffix, is_ours, name in self._servers(packet):
-            yield packet.has_flags(SYN | ACK) + is_ours + done + ACCEPT
             is_ours += self._has("served", packet.target) if suffix else b""
             rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
             yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
@@ -216,6 +234,8 @@ class _Rules:
             held, passing = f"{prefix}held", f"{prefix}passing"
             self._built.sets[released] = Set(name)
             yield load(*name) + rule.is_in(released) + ACCEPT
+            if (exempt := f"{prefix}exempt_clients{DIGIT[self._way.family]}") in self._built.sets:
+                yield load(*((client,) if prefix else packet.client)) + rule.is_in(exempt) + ACCEPT
             yield CONSTANT + rule.is_not_in("running") + ACCEPT
             note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
             yield self._lacks(passing, connection) + note
@@ -231,7 +251,10 @@ class _Rules:
             self._built.elements[name] = self._names[suffix]
             yield suffix, load(*fields) + rule.is_in(name), fields
 
-    def _complete(self, target: tuple[Field, ...]) -> Iterator[bytes]:
+    def _complete(self, packet: Packet) -> Iterator[bytes]:
+        target = packet.target
+        yield self._has("pending", packet.connection)
+        yield load(*packet.connection) + rule.delete_from(self._name("pending"))
         yield self._count("completed", target)
         # An element keeps its first timeout, and nft(8) cannot load one that expires later than that.
         yield self._wait(target, WAIT_TIME) + self._wait(target, ANSWERED_TIME)

@@ -50,7 +50,7 @@ class Source(Protocol):
     async def connect(self, target: Target, rs: RealServer) -> Verdict:
         """Connect as a client would, without a timeout. Raises nothing."""
 
-    async def move_clients(self, targets: Collection[Target]) -> None:
-        """Let the next SYN of each unanswered client be scheduled anew."""
+    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+        """Let the next SYN of each unanswered client be scheduled anew. The first has `waited` so long."""
 
     async def close(self) -> None: ...

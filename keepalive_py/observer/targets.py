@@ -7,11 +7,19 @@ from functools import cache
 from ipaddress import ip_address
 from typing import NamedTuple
 
-from keepalive_py.config.model import Forwarding, RealServer, Tunnel, TunnelChecksum, TunnelType
+from keepalive_py.config.model import (
+    Config,
+    Forwarding,
+    RealServer,
+    Tunnel,
+    TunnelChecksum,
+    TunnelType,
+    VirtualServer,
+)
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
-from keepalive_py.net import Address, Family
+from keepalive_py.net import Address, Endpoint, Family
 
 
 class Way(NamedTuple):
@@ -43,8 +51,12 @@ class Target(NamedTuple):
     key: bytes
 
     @property
+    def host(self) -> bytes:
+        return self.key[: LENGTH[self.way.family]]
+
+    @property
     def server(self) -> Address:
-        return ip_address(self.key[: LENGTH[self.way.family]])
+        return ip_address(self.host)
 
     @property
     def virtual(self) -> Address | None:
@@ -115,9 +127,40 @@ class Members:
             if server.service is not None and (virtual is None or _serves(server.service, virtual))
         ]
 
+    def hosts(self) -> set[bytes]:
+        return {name[: LENGTH[way.family]] for way, names in self.by_way.items() for name in names}
+
+    def beside(self, target: Target) -> list[Target]:
+        """Return the other targets of its host, as far as the file names their ports and addresses."""
+        way, host, keys = target.way, target.host, set[bytes]()
+        for name, servers in self.by_way.get(way, {}).items():
+            for server in servers if name.startswith(host) and name != host else ():
+                if server.service is not None and way.sees_answers:
+                    keys.add(name)
+                elif server.service is not None and server.service.vs.endpoint is not None:
+                    keys.add(host + server.service.vs.endpoint.address.packed + name[-4:])
+        return [Target(way, key) for key in sorted(keys - {target.key})]
+
 
 def _serves(service: ServiceState, address: Address) -> bool:
     if service.vs.endpoint is not None:
         return service.vs.endpoint.address == address
     lines = service.members
     return not lines or any(each.addresses is None or address in each.addresses for each in lines)
+
+
+def exempt_services(config: Config) -> Iterator[VirtualServer]:
+    """Yield those without redispatch that share a server's port with one that has it."""
+    ports: dict[Address, set[int]] = {}
+    plain = [vs for vs in config.virtual_servers if not vs.redispatch]
+    for vs in config.virtual_servers if plain else ():
+        for rs in vs.real_servers if vs.redispatch else ():
+            ports.setdefault(rs.endpoint.address, set()).add(rs.endpoint.port)
+
+    def is_shared(server: Endpoint) -> bool:
+        used = ports.get(server.address, ())
+        return bool(used) and (not server.port or 0 in used or server.port in used)
+
+    for vs in plain if ports else ():
+        if any(is_shared(each.endpoint) for each in (*vs.real_servers, vs.sorry_server) if each is not None):
+            yield vs

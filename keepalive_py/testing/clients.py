@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Final
@@ -12,6 +13,7 @@ from keepalive_py.health.decision import shown
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.net import Endpoint, Family, parse_address
+from keepalive_py.observer.judge import PAUSE
 from keepalive_py.observer.kernel_source import POLL_INTERVAL
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Members, Target, Way, names_of
@@ -29,14 +31,18 @@ class SimulatedClients:
         self._members = Members()
         self._begun, self._completed = Counter[Target](), Counter[Target]()
         self.changed = asyncio.Event()
+        self._changed_at = -math.inf
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         self._members = members
 
     async def waiting(self) -> dict[Target, float]:
-        if not self._faults and not self.changed.is_set():
+        clock = asyncio.get_running_loop().time
+        if not self._faults and clock() - self._changed_at > 2 * PAUSE:  # the judge has tried all again
             await self.changed.wait()
-        self.changed.clear()
+        if self.changed.is_set():
+            self.changed.clear()
+            self._changed_at = clock()
         await asyncio.sleep(POLL_INTERVAL)
         waiting = {}
         for target, server in self._served():
@@ -75,7 +81,7 @@ class SimulatedClients:
             await asyncio.Event().wait()
         return PASSED if fault is None else Failed(fault)
 
-    async def move_clients(self, targets: Collection[Target]) -> None:
+    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         """Do nothing: the simulated table has no connections."""
 
     async def close(self) -> None:

@@ -229,7 +229,7 @@ class SimulatedHost(Host):
         return False
 
     def create_client_source(
-        self, dataplane: str, relay: Relay, reschedule: Callable[[], None]
+        self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]
     ) -> SimulatedClients:
         return self.clients
 

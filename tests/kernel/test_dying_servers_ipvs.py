@@ -62,3 +62,21 @@ def test_checks_find_what_would_fail_clients(make_pool, method, version, is_mast
         pool.wait_for_line("Adding service", 2 + number)
     assert "check_not_via_service" not in pool.problems()
     require_loadable(pool)
+
+
+def test_an_ejection_spares_the_clients_of_another_service(make_pool):
+    pool = make_pool(servers=3)
+    own = pool.text("redispatch", NO_CHECKS, "persistence_timeout 300")
+    other = pool.text(NO_CHECKS, "persistence_timeout 300", head=f"{VIP[4]} 81")
+    pool.run(own + other)
+    assert pool.logged(f"also in [{VIP[4]}]:tcp:81") == 1
+    name = pool.ask(port=81)
+    drained, victim, _ = sorted(pool.hosts, key=lambda host: host.name != name)
+    head = f"{pool.address(drained)} {PORT} {{"
+    pool.run(own + other.replace(head, f"{head}\nweight 0"))
+    pool.fail(victim, "crash")
+    for number in range(3):
+        pool.ask(source=f"10.1.0.{130 + number}")
+    pool.wait_for_line("Ejecting")
+    assert pool.ask(port=81) == name
+    assert ":81" in pool.problems()["flows_not_moved"]

@@ -47,6 +47,17 @@ def kill_under_traffic(pool, fault):
     return [each for each in results if each.began > since]
 
 
+def resets_at_client(pool, **options):
+    """Try once, and return the answer and how often the client had to repeat its SYN."""
+
+    def repeated():
+        names, values = (line.split() for line in pool.client.proc_net("netstat").splitlines()[:2])
+        return int(values[names.index("TCPSynRetrans")])
+
+    before = repeated()
+    return pool.ask(**options), repeated() - before
+
+
 def require_loadable(pool):
     for program in PROGRAMS:
         with contextlib.closing(Namespace("boot")) as booted:
@@ -79,6 +90,33 @@ def test_services_by_mark_and_groups_are_observed(make_pool, head):
     pool.run(blocks + pool.text(NO_CHECKS, head=head, port=0 if "mark" in head else PORT))
     assert {pool.ask(port=port) for port in range(20, 26)} == {"ConnectionRefusedError"}
     assert [each for each in kill_under_traffic(pool, "crash") if each.has_failed] == []
+
+
+def test_only_the_persistent_clients_that_come_meanwhile_move(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS, "persistence_timeout 300"))
+    sources = [f"10.1.0.{number}" for number in range(130, 140)]
+    waiting, later, *others = [each for each in sources if pool.ask(source=each) == "rs1"]
+    pool.fail(pool.hosts[0], "silent")
+    assert pool.ask(source=waiting) == pool.ask(source=later) == "rs2"
+    pool.recover(pool.hosts[0])
+    equal(pool.problems, {}, within=20, what="the return")
+    pool.daemon.reload_and_wait()  # it waits for the table
+    assert [pool.ask(source=each) for each in (waiting, later, *others)] == ["rs2"] * 2 + ["rs1"] * 3
+
+
+def test_a_service_without_the_keyword_gets_the_refusals_of_a_shared_server(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS) + pool.text(NO_CHECKS, head=f"{VIP[4]} 81"))
+    for fault in ("rejects", "crash"):
+        pool.recover(pool.hosts[0])
+        pool.fail(pool.hosts[0], fault)
+        answers = {resets_at_client(pool, port=81) for _ in range(2)}
+        assert {answer for answer, _ in answers} == {"ConnectionRefusedError", "rs2"}
+        # Linux ignores an ICMP error that arrives within connect(2).
+        assert max(repeated for _, repeated in answers) <= (fault == "rejects")
+    assert [pool.ask(), pool.ask()] == ["rs2"] * 2
+    require_loadable(pool)
 
 
 def test_without_a_keyword_the_status_names_a_server_that_refuses(make_pool):

@@ -9,6 +9,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from keepalive_py.lab.cluster import create_certificate
+from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal
 from lab.daemons import QuickKeepalivePy
 from lab.topology import VIP, Topology
@@ -180,3 +182,42 @@ class Pool:
                 host.call(transport.abort)
         self.topology.close()
         assert self.daemon.child is None or not self.logged("Traceback"), self.daemon.tail()
+
+
+class EcmpPool(Pool):
+    """Two FULLNAT nodes with session replication. The client spreads its flows over both."""
+
+    def __init__(self, directory, dataplane):
+        super().__init__(directory, dataplane, "FNAT")
+        self.certificate, self.key = create_certificate(directory)
+        second = self.second = Namespace("node2")
+        link(self.topology.switch, second.name, second, "eth0")
+        self.topology.switch.ip(f"link set {second.name} master bridge")
+        second.sysctl("net.ipv4.ip_forward", 1)
+        second.ip(
+            "addr add 10.1.0.3/24 dev eth0", "addr add 10.2.0.2/24 dev eth0", f"addr add {VIP[4]} dev lo"
+        )
+        self.client.sysctl("net.ipv4.fib_multipath_hash_policy", 1)
+        self.client.ip("route replace 10.99.0.0/24 nexthop via 10.1.0.1 nexthop via 10.1.0.3")
+        for host in self.hosts:
+            host.ip("route add 10.200.2.1 via 10.2.0.2")
+        (home := directory / "second").mkdir()
+        options = ("-G", "--dataplane", dataplane, "--state-directory", str(home / "state"))
+        self.daemons = self.daemon, QuickKeepalivePy(second, home, options=options)
+
+    def run(self, text):
+        text += "session_replication {\nmember 10.2.0.1\nmember 10.2.0.2\nlocal_range 10.200.0.0/16\n"
+        text += f"certificate {self.certificate}\nkey {self.key}\n}}\n"
+        for number, daemon in enumerate(self.daemons, 1):
+            daemon.config.write_text(text.replace(LOCAL[4], f"10.200.{number}.1"))
+            daemon.start_and_wait()
+        equal(self.find_buddies, [True, True], within=60, what="replication")
+
+    def find_buddies(self):
+        return [daemon.status()["session_replication"]["can_stop"] for daemon in self.daemons]
+
+    def close(self):
+        if self.daemons[1].child is not None:
+            self.daemons[1].stop()
+        self.second.close()
+        super().close()

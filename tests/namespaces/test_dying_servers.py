@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import signal
 import socket
 import time
@@ -10,8 +11,11 @@ from ipaddress import ip_address
 import pytest
 from lab import firewall
 from lab.death_cases import *  # noqa: F403
-from lab.death_cases import NO_CHECKS, kill_under_traffic, wait_for
+from lab.death_cases import NO_CHECKS, kill_under_traffic, resets_at_client, wait_for
 from lab.deaths import PORT, set_rules
+from lab.pool_histories import real
+from lab.pool_histories.__main__ import compare
+from lab.pool_histories.history import Fault, History
 from lab.topology import VIP
 
 from keepalive_py.lab.waiting import equal, eventually
@@ -22,17 +26,6 @@ from keepalive_py.wire import probes, tcp
 @pytest.fixture
 def dataplane():
     return "nftables"
-
-
-def resets_at_client(pool):
-    """Try once, and return the answer and how often the client had to repeat its SYN."""
-
-    def repeated():
-        names, values = (line.split() for line in pool.client.proc_net("netstat").splitlines()[:2])
-        return int(values[names.index("TCPSynRetrans")])
-
-    before = repeated()
-    return pool.ask(), repeated() - before
 
 
 @pytest.mark.parametrize("fault", ["bars clients", "ignores clients"])
@@ -79,19 +72,53 @@ def test_a_single_client_outlives_a_restart_of_each_server_in_turn(make_pool):
         assert [pool.ask(), pool.ask()] == [other.name] * 2
         pool.wait_for_line("Ejecting", number)
         pool.recover(victim)
-        listing = ["nft", "list set inet keepalive_py_clients released_nat4"]
-        eventually(lambda: "elements" not in pool.node.output(listing), within=20, what="its recovery")  # noqa: B023
 
 
-def test_the_last_server_refuses_at_once(make_pool):
+def test_the_last_server_refuses_at_once_when_no_other_has_returned(make_pool):
     pool = make_pool()
     pool.run(pool.text("redispatch", NO_CHECKS))
     pool.fail(pool.hosts[0], "crash")
     assert [pool.ask(), pool.ask()] == ["rs2"] * 2
     pool.fail(pool.hosts[1], "crash")
-    assert resets_at_client(pool) == ("ConnectionRefusedError", 0)
+    assert pool.ask() == "ConnectionRefusedError"
     eventually(lambda: "clients_fail" in pool.problems(), within=20, what="the problem")
+    assert resets_at_client(pool) == ("ConnectionRefusedError", 0)
     assert pool.logged("Ejecting") == 1
+
+
+def test_a_repeated_syn_ack_is_no_served_client(make_pool):
+    pool = make_pool(servers=1)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    set_rules(pool.client, f"tcp sport {PORT} counter drop")
+    pool.ask(timeout=0.1)
+
+    def packets(host, what):
+        return int(re.search(r"packets (\d+)", host.output(["nft", f"list {what}"]))[1])
+
+    eventually(lambda: packets(pool.client, "table inet own") > 2, within=20, what="the repetitions")
+    begun, completed = (
+        packets(pool.node, f"set inet keepalive_py_clients {word}_nat4") for word in ("begun", "completed")
+    )
+    assert begun == completed == 1
+
+
+def test_the_application_sees_no_probe(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    pool.fail(pool.hosts[0], "crash")
+    assert [pool.ask(), pool.ask()] == ["rs2"] * 2
+    pool.wait_for_line("Ejecting")
+    pool.recover(pool.hosts[0])
+    pool.wait_for_line("Readmitting")
+    names, values = (line.split() for line in pool.hosts[0].proc_net("snmp").splitlines() if "Tcp:" in line)
+    assert values[names.index("PassiveOpens")] == "0"
+
+
+def test_a_rack_of_most_servers_costs_no_connection():
+    history = History(tuple(range(10)), 20, 5, (Fault(1, 4, "crash", tuple(range(7))),), reloads=(3,))
+    off, *on = compare(real.play, history)
+    assert on == [0, 0]
+    assert off > 0
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])

@@ -5,13 +5,16 @@ Since Linux 5.9 the removal of a server ends the connections of all servers outs
 switch is on at that moment. Older kernels end a connection at its next packet: there the switch stays on as
 long as the override.
 
+An ejection uses the switches only as far as they spare the clients of other servers.
+
 The other dataplanes forget such clients by themselves.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import contextlib
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from keepalive_py.component import Component
@@ -20,12 +23,13 @@ from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.switches import EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES, IpvsSwitches
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import Decision, loses_clients
+from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.links import kernel_version
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import place_in, slots
-from keepalive_py.plan.steps import AddDestination, DeleteDestination, Step
+from keepalive_py.plan.steps import AddDestination, DeleteDestination, DeleteService, Step
 from keepalive_py.plan.table import Destination, ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -38,7 +42,9 @@ if TYPE_CHECKING:
 __all__ = ["FlowExpiry"]
 
 EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
-RESCHEDULE_TIME: Final = 8.0  # seconds in which a client repeats its SYN three times or more
+# Seconds. TCP doubles its pause, so a client repeats its SYN within the time it has waited, plus one.
+RESCHEDULE_TIME, MAX_RESCHEDULE_TIME = 1.25, 8.0
+MAX_NAMED: Final = 20  # services in a log line
 EFFECTS: Final = {
     EXPIRE_CONNECTIONS: "the clients of servers that left the table hang",
     EXPIRE_TEMPLATES: "persistent clients return to servers with weight 0",
@@ -62,7 +68,13 @@ class FlowExpiry(Component):
         self._moves_flows = False
         self._is_configured = False
         self._removed: dict[ServiceState, set[Endpoint]] = {}  # by overrides
-        self._persistent: set[ServiceState] = set()  # with a server that is drained, ejected or on standby
+        self._persistent: set[ServiceState] = set()  # with a server that is drained or on standby
+        self._ejecting: set[ServiceState] = set()  # persistent, with an ejected server
+        self._keeping: set[ServiceState] = (
+            set()
+        )  # persistent, with a server that keeps its clients at weight 0
+        self._bystanders: list[str] = []
+        self._is_removing = False
         self._is_ending = False  # connections are to end after the change that is under way
         self._absent: list[
             tuple[ServiceKey, Destination]
@@ -79,7 +91,9 @@ class FlowExpiry(Component):
     async def configure(self, config: Config) -> None:
         present = self._balancer.index
         self._removed = {service: each for service, each in self._removed.items() if service in present}
-        self._persistent = {service for service in self._persistent if service in present}
+        for services in (self._persistent, self._ejecting, self._keeping):
+            services.intersection_update(present)
+        self._name_bystanders(config)
         self._is_configured = True
         self._update()
 
@@ -90,7 +104,7 @@ class FlowExpiry(Component):
             self._rescheduling.cancel()
         self._task = self._rescheduling = None
         if not keep_table:
-            self._moves_flows, self._removed, self._persistent = False, {}, set()
+            self._moves_flows, self._removed, self._persistent, self._ejecting = False, {}, set(), set()
         self._update()
 
     def problems(self) -> Iterator[Problem]:
@@ -98,6 +112,26 @@ class FlowExpiry(Component):
             setting = f"net.ipv4.vs.{name}"
             evidence, remedy = f"cannot set {setting}: {error}", f"sysctl -w {setting}=1, then reload"
             yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
+        if self._ejecting and self._keeping and EXPIRE_TEMPLATES not in self._wanted():
+            ejecting, keeping = (
+                min(vs_name(each.vs) for each in of) for of in (self._ejecting, self._keeping)
+            )
+            what = "persistent clients stay with a server that has failed"
+            evidence = f"IPVS would also move those of a server with weight 0 in {keeping}"
+            yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")
+
+    def _name_bystanders(self, config: Config) -> None:
+        blocks = config.virtual_servers if self._is_active and not self._moves_flows else ()
+        is_used = any(vs.redispatch for vs in blocks)
+        names = [vs_name(vs) for vs in blocks if is_used and not vs.redispatch]
+        if names and names != self._bystanders:
+            more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+            log.info(
+                f"redispatch sets net.ipv4.vs.{EXPIRE_CONNECTIONS} for about 2 s after an ejection. A "
+                f"connection that sends to a removed server meanwhile ends, also in "
+                f"{', '.join(names[:MAX_NAMED])}{more}"
+            )
+        self._bystanders = names
 
     def obstacle(self, service: ServiceState) -> str:
         """Return why a drained server of the service may have clients that no counter shows, or ""."""
@@ -106,17 +140,33 @@ class FlowExpiry(Component):
                 return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
         return "its flows are being moved" if self._task is not None and service in self._removed else ""
 
-    def reschedule_syns(self) -> None:
+    def reschedule_syns(self, waited: float) -> None:
         """Let IPVS choose again for a repeated SYN whose server has weight 0. The same switch does that."""
 
         def end() -> None:
             self._rescheduling = None
             self._update()
 
+        loop = asyncio.get_running_loop()
+        until = loop.time() + min(waited + RESCHEDULE_TIME, MAX_RESCHEDULE_TIME)
         if self._rescheduling is not None:
+            until = max(until, self._rescheduling.when())
             self._rescheduling.cancel()
-        self._rescheduling = asyncio.get_running_loop().call_later(RESCHEDULE_TIME, end)
+        self._rescheduling = loop.call_at(until, end)
         self._update()
+
+    @contextlib.contextmanager
+    def sparing(self, steps: Sequence[Step]) -> Iterator[None]:
+        """Interrupt `reschedule_syns` for a removal, which would end the connections of absent servers."""
+        self._is_removing = any(isinstance(step, DeleteDestination | DeleteService) for step in steps)
+        if self._is_removing and self._rescheduling:
+            self._switches.require(self._wanted())
+        try:
+            yield
+        finally:
+            was_removing, self._is_removing = self._is_removing, False
+            if was_removing and self._rescheduling:
+                self._update()
 
     def removal_ends_connections(self) -> bool:
         """Return whether the switch is on, also if the operator has set it."""
@@ -125,7 +175,10 @@ class FlowExpiry(Component):
 
     def before_change(self, service: ServiceState, decision: Decision) -> None:
         """Set the switches for the pool that a service is about to get."""
-        is_affected = decision.ends_persistence or service in self._removed or service in self._persistent
+        is_affected = decision.ends_persistence or service.vs.persistence_timeout
+        is_affected = is_affected or any(
+            service in each for each in (self._removed, self._persistent, self._ejecting, self._keeping)
+        )
         if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
         before = self._wanted()
@@ -135,9 +188,14 @@ class FlowExpiry(Component):
         for rs in service.vs.real_servers:
             if rs.endpoint in removed and rs.endpoint not in known:
                 self._note_removal(service.vs, rs)
-        self._persistent.discard(service)
-        if service.vs.persistence_timeout and decision.ends_persistence:
-            self._persistent.add(service)
+        for services, applies in (
+            (self._persistent, decision.ends_persistence),
+            (self._ejecting, decision.ejects),
+            (self._keeping, decision.keeps_persistence),
+        ):
+            services.discard(service)
+            if service.vs.persistence_timeout and applies:
+                services.add(service)
         if self._is_ending and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._end_connections(), name=self.name)
         if self._wanted() != before:
@@ -190,8 +248,10 @@ class FlowExpiry(Component):
                 return
 
     def _wanted(self) -> set[str]:
-        ends_connections = self._task or self._rescheduling or (self._removed and not expires_at_removal())
-        needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: self._persistent}
+        reschedules = self._rescheduling and not self._is_removing
+        ends_connections = self._task or reschedules or (self._removed and not expires_at_removal())
+        ends_templates = self._persistent or (self._ejecting and not self._keeping)
+        needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: ends_templates}
         return {name for name, is_needed in needs.items() if is_needed or self._moves_flows}
 
     def _update(self) -> None:

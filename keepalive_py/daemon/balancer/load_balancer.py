@@ -107,6 +107,7 @@ class LoadBalancer:
         self.order = ServerOrder(self.flow_expiry.removal_ends_connections)
         if dataplane.name == "ipvs":
             self.writer.mirror.reorder = self.order.steps
+            self.writer.mirror.around = self.flow_expiry.sparing
         self.table_task = TableTask(self.writer)
         self.guards = GuardClock(engine.clock, self.on_pools_changed)
         self.statistics = DaemonStatistics(self.writer.drift)

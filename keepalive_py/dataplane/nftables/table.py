@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import time
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import chain, count
@@ -48,6 +49,8 @@ class ServiceTable(NamedTable):
         self._is_read = False
         self._generation = -1  # of the kernel, if no other socket has changed a table since the reading
         self._free_numbers: Iterator[int] = count()
+        # The persistent clients of servers with weight 0: their target, and when they part.
+        self._parked: dict[ServiceKey, dict[bytes, tuple[bytes, float]]] = {}
 
     def check(self) -> None:
         """Have the kernel check a table without creating it. Raises FeatureMissing, KernelError."""
@@ -159,6 +162,9 @@ class ServiceTable(NamedTable):
             self._raise_timeouts(placed)
         for placed in left:
             self._forget_clients(placed)
+        for key, new in batch:
+            if (parked := self._parked.pop(key, None)) and new and new.entry.service.persistence_timeout:
+                self._return_clients(new, parked)
         return {}
 
     def _has_persistence(self, batch: list[Change]) -> bool:
@@ -246,11 +252,34 @@ class ServiceTable(NamedTable):
             name, usable = clients.name, filter(clients.takes, services.targets(placed))
             targets = {target.removesuffix(clients.port) for target in usable}
             for _ in range(MAX_ATTEMPTS):
-                stale = [item for item in self.elements(name).items() if item[1][0] not in targets]
+                stale = [each for each in self.expiring(name) if each[1] not in targets]
                 if not stale:
                     break
+                parked, now = self._parked.setdefault(placed.entry.service.key, {}), time.monotonic()
+                parked.update((key, (to + clients.port, now + left / 1000)) for key, to, left in stale)
                 for start in range(0, len(stale), MAX_ELEMENTS):
-                    self._remove_clients(name, dict(stale[start : start + MAX_ELEMENTS]))
+                    part = stale[start : start + MAX_ELEMENTS]
+                    self._remove_clients(name, {key: (to, "") for key, to, _ in part})
+
+    def _return_clients(self, placed: PlacedService, parked: dict[bytes, tuple[bytes, float]]) -> None:
+        """Give a server that has a weight again the clients that have not come meanwhile, as IPVS does."""
+        service, usable, now = placed.entry.service, services.targets(placed), time.monotonic()
+        idle = {services.target_of(service.key, each) for each in placed.entry.destinations} - usable
+        self._parked[service.key] = {
+            key: each for key, each in parked.items() if each[0] in idle and each[1] > now
+        }
+        clients = [
+            (key, to, left)
+            for key, (to, end) in parked.items()
+            if to in usable and (left := int(1000 * min(end - now, service.persistence_timeout))) > 0
+        ]
+        for _ in range(MAX_ATTEMPTS if clients else 0):
+            bound = {key for each in placed.client_maps() for key in self.elements(each.name)}
+            if not (clients := [each for each in clients if each[0] not in bound]):
+                break
+            for message in self._encode_clients(placed, clients):
+                with contextlib.suppress(KernelError):  # one of them has got another server meanwhile
+                    self._write([message])
 
     def prune_counters(self) -> None:
         """Delete the counters of services and servers that were removed. A service keeps the sum of its

@@ -163,9 +163,8 @@ def _server_suppressed(event: ServerSuppressed) -> Line:
 
 
 def _server_ejected(event: ServerEjected) -> Line:
-    return (
-        f"Ejecting service {_rs(event)} from VS {vs_name(event.vs)} for {event.pause:.0f} s: {event.evidence}"
-    )
+    pause = f" for {event.pause:.0f} s" if event.pause else ""
+    return f"Ejecting service {_rs(event)} from VS {vs_name(event.vs)}{pause}: {event.evidence}"
 
 
 def _slow_start(event: SlowStart) -> Line:

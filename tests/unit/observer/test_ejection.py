@@ -46,27 +46,46 @@ async def test_a_server_is_out_while_its_clients_fail(mock_daemon, method, reaso
     assert kinds == ["quorum_gained", "server_ejected", "server_readmitted"]
 
 
-async def test_the_pause_grows_unless_the_check_sees_a_restart(mock_daemon):
+async def test_a_server_returns_at_once_however_often_it_has_failed(mock_daemon):
     lb = await mock_daemon(pool([A, B]))
-    for pause in (5, 10, 20):
-        lb.fail_clients(A)
-        await lb.advance(1)
+    for reason in ("refused", "timeout", "refused", "timeout"):
+        lb.fail_clients(A, reason)
+        assert await serving(lb) == {B}
         lb.recover_clients(A)
-        assert (await serving(lb, pause - 2), await serving(lb, 2)) == ({B}, {A, B})
-    lb.fail_clients(A)
-    lb.set_results(A, "passed", "refused", "passed")
-    assert await serving(lb) == {B}
-    lb.recover_clients(A)
-    assert await serving(lb, 4) == {A, B}
+        assert await serving(lb, 0.25) == {A, B}
 
 
-@pytest.mark.parametrize(("line", "left"), [("", 2), ("depool_threshold 75%", 3)])
-async def test_half_of_the_pool_and_its_floor_stay(mock_daemon, line, left):
+@pytest.mark.parametrize(
+    ("line", "left", "more"), [("", 1, set()), ("depool_threshold 75%", 3, {"clients_fail"})]
+)
+async def test_only_the_floor_of_a_pool_stays(mock_daemon, line, left, more):
     lb = await mock_daemon(pool([A, B, C, D], line))
     for server in (A, B, C):
         lb.fail_clients(server)
     assert len(await serving(lb)) == left
-    assert problems(lb) == {"server_ejected", "clients_fail"}
+    assert problems(lb) == {"server_ejected", *more}
+
+
+@pytest.mark.parametrize("silent", [3, 100])
+async def test_a_host_gets_one_verdict_only_if_all_its_ports_are_silent(mock_daemon, silent):
+    ports = range(8000, 8100)
+    lb = await mock_daemon("".join(pool([A, B]).replace(" 80 ", f" {port} ") for port in ports))
+    for port in ports[:silent]:
+        lb.fail_clients(f"10.0.0.1:{port}", "timeout")
+    await lb.advance(0.7)
+    assert sum(event.kind == "server_ejected" for event in lb.events) == silent
+    for port in ports[:silent]:
+        lb.recover_clients(f"10.0.0.1:{port}")
+    await lb.advance(0.7)
+    assert problems(lb) == set()
+
+
+async def test_an_ejection_ends_with_the_way_to_its_server(mock_daemon):
+    lb = await mock_daemon(pool([A, B], "lvs_method DR"))
+    lb.fail_clients(A)
+    assert await serving(lb) == {B}
+    assert await lb.reload(pool([A, B]))
+    assert [event.reason for event in lb.events if event.kind == "server_readmitted"] == ["reload"]
 
 
 async def test_an_ejected_server_returns_when_it_is_the_last_or_observing_ends(mock_daemon):
@@ -83,10 +102,23 @@ async def test_an_ejected_server_returns_when_it_is_the_last_or_observing_ends(m
     assert (await serving(lb), problems(lb)) == ({A, B}, set())
 
 
-async def test_a_backup_replaces_an_ejected_server(mock_daemon):
+@pytest.mark.parametrize(("reason", "meanwhile"), [("refused", B), ("timeout", A)])
+async def test_only_a_fault_that_lasts_is_a_failover(mock_daemon, reason, meanwhile):
+    lb = await mock_daemon(pool([A], "backup_real_server 10.0.0.2 80 {\n}", "failover_up /bin/promote"))
+    lb.fail_clients(A, reason)
+    assert await serving(lb, 0.3) == await serving(lb, 1.7) == {meanwhile}
+    lb.recover_clients(A)
+    assert (await serving(lb), lb.scripts) == ({A}, [])
+    lb.fail_clients(A, reason)
+    assert (await serving(lb, 2.9), lb.scripts) == ({B}, ["/bin/promote"])
+
+
+async def test_a_backup_does_not_wait_if_a_check_agrees(mock_daemon):
     lb = await mock_daemon(pool([A], "backup_real_server 10.0.0.2 80 {\n}"))
-    lb.fail_clients(A)
-    assert await serving(lb) == {B}
+    await lb.advance(5)
+    lb.fail_clients(A, "timeout")
+    lb.fail(A)
+    assert await serving(lb, 1.5) == {B}
 
 
 async def test_the_kit_refuses_what_it_cannot_simulate(mock_daemon):

@@ -18,10 +18,10 @@ from keepalive_py.health.lifecycle import start
 from keepalive_py.health.verdict import PASSED, Failed, Reason
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.observer import rules
-from keepalive_py.observer.judge import Judge, Pools
 from keepalive_py.observer.kernel_source import POLL_INTERVAL
 from keepalive_py.observer.source import Counts
 from keepalive_py.observer.targets import Members, Target, names_of
+from keepalive_py.observer.watch import Pools, Watch
 
 VIP = Endpoint(ip_address("192.0.2.1"), 80)
 # Servers drop a forged source and refuse a barred one. A mute client never answers.
@@ -109,12 +109,12 @@ class Network:
 
     async def play(self, clock):
         """Return the servers that are ejected within 20 s."""
-        judge = Judge(self, Pools(list, lambda _, events: self.events.extend(events), None), lambda: None)
-        judge.configure(Members([self.service]))
+        watch = Watch(self, Pools(list, lambda _, events: self.events.extend(events), None), lambda: None)
+        watch.configure(Members([self.service]), sees_all_answers=True)
 
         async def poll():
             while True:
-                await judge.poll()
+                await watch.poll()
 
         chance = self.chance
         work = [poll(), self.cut_off(), self.visit(range(chance.choice((1, 50))), chance.choice((1, 5, 50)))]
@@ -124,7 +124,7 @@ class Network:
         assert not tasks[0].done()
         for task in tasks:
             task.cancel()
-        await judge.close()
+        await watch.close()
         return [str(each.rs.endpoint) for each in self.events if isinstance(each, ServerEjected)]
 
 

@@ -1,0 +1,127 @@
+"""Feeds the judge with polls and the results of probes, and carries out what it decides."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import random
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.events import Event
+from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.health.verdict import Reason, Unknown, Verdict
+from keepalive_py.observer.judge import Judge, Round
+from keepalive_py.observer.probe import Prober
+from keepalive_py.observer.source import Source
+from keepalive_py.observer.targets import Members, Target
+from keepalive_py.problem import Problem
+from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition, evidence_of
+from keepalive_py.system.tasks import cancel_and_wait
+
+PROBLEM_TIME: Final = 10.0  # s
+UNEXAMINED: Final = Problem(
+    "clients_unobserved",
+    "cannot examine a server whose clients may fail",
+    remedy="mend the cause on this node",
+)
+UNMOVED: Final = replace(UNEXAMINED, what="cannot move the clients that wait for an ejected server")
+
+
+class Pools(NamedTuple):
+    """The load balancer."""
+
+    services: Callable[[], Sequence[ServiceState]]
+    on_change: Callable[[Sequence[ServiceState], Sequence[Event]], None]
+    wait_synced: Callable[[], Awaitable[None]]
+
+
+class Watch:
+    """`on_stuck` is called when the result of `find_stuck` changes."""
+
+    def __init__(self, source: Source, pools: Pools, on_stuck: Callable[[], None]) -> None:
+        self._source, self._pools, self._on_stuck = source, pools, on_stuck
+        self._judge = Judge(random.Random(0).sample)  # a test with the kit has the same events each time
+        self._prober = Prober(source, self._on_result)
+        self._probes, self._mover = Condition(), Condition()
+        self._moves: dict[Target, float] = {}  # with the time since which clients wait
+
+    @property
+    def members(self) -> Members:
+        return self._judge.members
+
+    def configure(self, members: Members, *, sees_all_answers: bool) -> None:
+        if not self.members.services:
+            self._mover.start(self._move_clients, UNMOVED, is_due=False)
+        self._judge.sees_all_answers = sees_all_answers
+        self._begin_again(members)
+
+    async def close(self) -> None:
+        await cancel_and_wait(self._prober.cancel())
+        await self._mover.end()
+        self._probes.forget()
+        self._moves = {}
+        self._begin_again(Members())
+
+    async def poll(self) -> None:
+        waiting = await self._source.waiting()
+        with self._round() as turn:
+            self._judge.on_poll(turn, waiting)
+
+    def find_stuck(self) -> list[tuple[ServiceState, ServerState, Reason]]:
+        """Return the servers that fail and still get clients."""
+        with self._round() as turn:
+            self._judge.review_stuck(turn)
+        return [
+            (service, server, reason)
+            for target, (reason, _) in self._judge.stuck.items()
+            for service, server in self.members.of(target)
+            if server.is_usable
+        ]
+
+    def _begin_again(self, members: Members) -> None:
+        self._prober.cancel()
+        with self._round() as turn:
+            self._judge.configure(turn, members)
+
+    def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
+        if isinstance(verdict, Unknown):
+            self._probes.report(replace(UNEXAMINED, evidence=verdict.detail), lasts=PROBLEM_TIME)
+        with log.guard("the observer of clients"):
+            try:
+                with self._round() as turn:
+                    self._judge.on_result(turn, target, verdict, took)
+            except (KeepaliveError, OSError) as error:
+                self._probes.report(replace(UNEXAMINED, evidence=evidence_of(error)), lasts=PROBLEM_TIME)
+                self._begin_again(self.members)  # its examination would wait for this result
+
+    @contextlib.contextmanager
+    def _round(self) -> Iterator[Round]:
+        """What was decided is carried out also if a later counter cannot be read."""
+        turn = Round(asyncio.get_running_loop().time(), functools.cache(self._source.counts))
+        stuck = set(self._judge.stuck)
+        try:
+            yield turn
+        finally:
+            if turn.events:
+                events = [event for of_service in turn.events.values() for event in of_service]
+                self._pools.on_change(list(turn.events), events)
+            for probe in turn.probes:
+                self._prober.start(probe)
+            for target, waited in turn.moves.items():
+                if any(service.vs.redispatch for service, _ in self.members.of(target)):
+                    self._moves[target] = turn.now - waited
+                    self._mover.wake()
+            if stuck != self._judge.stuck.keys():
+                self._on_stuck()
+
+    async def _move_clients(self) -> None:
+        """One reading of conntrack serves all targets that wait for it."""
+        moves, self._moves = self._moves, {}
+        if moves:
+            await self._pools.wait_synced()
+            await self._source.move_clients(moves, asyncio.get_running_loop().time() - min(moves.values()))
