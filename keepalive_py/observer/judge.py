@@ -156,11 +156,8 @@ class Judge:
             elif isinstance(verdict, Passed) or case.stage is not Stage.FAILED:
                 self._acquit(turn, target)
         for suspect, peers in self._open.items() if isinstance(verdict, Passed) else ():
-            if target in peers:
-                peers.remove(target)
-                if self._cases[suspect].stage is Stage.WITNESS and self.members.of(suspect):
-                    grace = 2 * max(self._round_trip(suspect), self._answers[target.host].round_trip or 0)
-                    self._examine(turn, suspect, Stage.CONFIRM, grace)
+            if target in peers and self.members.of(suspect) and self.members.of(target):
+                self._on_witness(turn, suspect, target, took)
 
     def review_stuck(self, turn: Round) -> None:
         """Forget those that serve again, or have no more clients."""
@@ -229,10 +226,22 @@ class Judge:
         elif case.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
             case.fault = fault
 
+    def _on_witness(self, turn: Round, target: Target, peer: Target, took: float) -> None:
+        case = self._cases[target]
+        if (
+            case.stage is Stage.WITNESS and turn.now < case.probed_at + took
+        ):  # it was asked before the failure
+            turn.probes.append(self._probe(peer, SYNS))
+            return
+        self._open[target].remove(peer)
+        if case.stage is Stage.WITNESS:
+            grace = 2 * max(self._round_trip(target), self._answers[peer.host].round_trip or 0)
+            self._examine(turn, target, Stage.CONFIRM, grace)
+
     def _await_witness(self, turn: Round, target: Target, case: Case) -> None:
         peers, fault = self._open[target], case.fault
         times = (self._answers.get(each.host, Answer()).round_trip or 0 for each in peers)
-        if turn.now - case.probed_at < SILENCE + min(times, default=-math.inf):
+        if turn.now - case.probed_at < SILENCE + 2 * min(times, default=-math.inf):
             return
         if peers and not any(self._is_heard(each, case.since) for each in peers):
             self._doubted_at[self._member(target)[0]] = turn.now
