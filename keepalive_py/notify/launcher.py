@@ -9,7 +9,7 @@ from functools import partial
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.scripts import LaunchFailed
-from keepalive_py.notify.security import ScriptPolicy, follow_link, vet
+from keepalive_py.notify.security import ScriptPolicy, follow_link, vet_unattended
 from keepalive_py.probing import Credentials, Engine
 from keepalive_py.probing.children import Launcher, Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
@@ -30,7 +30,7 @@ class ScriptCredentials:
 
     def objection(self, script: Script) -> str:
         """Return why the daemon must not start a script again by itself, or ""."""
-        decision = vet(script, self.policy.enforced())
+        decision = vet_unattended(script, self.policy)
         return "" if decision.script is not None else decision.reason
 
     def __call__(self, script: Script) -> Credentials | None:

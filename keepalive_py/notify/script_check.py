@@ -16,7 +16,14 @@ from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo, RealServer, VirtualServer
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.notify.security import NO_SCRIPT, ScriptDecision, ScriptPolicy, ScriptStatus, vet
+from keepalive_py.notify.security import (
+    NO_SCRIPT,
+    ScriptDecision,
+    ScriptPolicy,
+    ScriptStatus,
+    vet,
+    vet_unattended,
+)
 from keepalive_py.problem import Problem
 
 VIOLATION: Final = "SECURITY VIOLATION - check scripts are being executed but script_security not enabled."
@@ -193,8 +200,8 @@ class ScriptChecker:
     def evaluate(self, script: Script) -> ScriptDecision:
         vetted = self.known.get(script)
         if vetted is None:
-            policy = self.policy.enforced() if script in self.retried else self.policy
-            vetted = self.known[script] = vet(script, policy)
+            check = vet_unattended if script in self.retried else vet
+            vetted = self.known[script] = check(script, self.policy)
             for text in vetted.remarks:
                 self.remark(text)
         return vetted

@@ -110,11 +110,6 @@ class ScriptPolicy:
             unknown_user,
         )
 
-    def enforced(self) -> ScriptPolicy:
-        """Return the policy for a retry. No operator has asked for that, so it runs nothing as root that
-        another user may have put there, even without `enable_script_security`."""
-        return dataclasses.replace(self, enforce=True)
-
     def account_of(self, script: Script) -> Account | None:
         """Return the account of `script`, or None. Raises LookupError if the account does not exist."""
         if script.user is None:
@@ -157,6 +152,13 @@ def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
         return ScriptDecision(worst.status, None, remarks)
     first, *then = (each.script for each in decisions if each.script is not None)
     return ScriptDecision(worst.status, dataclasses.replace(first, then=tuple(then)), remarks)
+
+
+def vet_unattended(script: Script, policy: ScriptPolicy) -> ScriptDecision:
+    """Check a script that the daemon takes up without a reload. No operator has asked for that, so nothing
+    runs as root that another user may have put there, even without `enable_script_security`. The workers of
+    Python checks apply the same `is_safe` to each import."""
+    return vet(script, dataclasses.replace(policy, enforce=True))
 
 
 def vet_command(script: Script, policy: ScriptPolicy) -> ScriptDecision:
@@ -216,7 +218,8 @@ def decide(
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
     """Check the present target of a script's link like a new script. Return None if it must not run."""
-    return vet_command(dataclasses.replace(script, argv=(script.link, *script.argv[1:])), policy).script
+    moved = dataclasses.replace(script, argv=(script.link, *script.argv[1:]), then=())
+    return vet_unattended(moved, policy).script
 
 
 def named_files(arguments: Iterable[str]) -> Iterator[str]:

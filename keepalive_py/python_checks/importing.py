@@ -16,7 +16,7 @@ from typing import Final
 from keepalive_py.checkers.called.common import Function
 from keepalive_py.notify.security import is_safe
 
-__all__ = ["CheckFunction", "Importer", "SafeFilesOnly", "describe_import_error", "is_async", "require_safe"]
+__all__ = ["CheckFunction", "Importer", "SafeFilesOnly", "changed_at", "describe_import_error", "is_async"]
 
 CheckFunction = Callable[..., object]
 PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
@@ -103,20 +103,36 @@ def _is_the_users(file: str) -> bool:
 class SafeFilesOnly:
     """Script security for imports. It is first in `sys.meta_path`, and finds nothing itself."""
 
-    @staticmethod
-    def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+    def __init__(self, accepted: Mapping[str, int], *, is_strict: bool) -> None:
+        self.seen: set[str] = set()  # the files of all imports, and the directories that were searched
+        self._accepted = accepted
+        self._is_strict = is_strict
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+        self.seen.update(map(str, path or sys.path))
         spec: ModuleSpec | None = PathFinder.find_spec(name, path, target)
         for finder in sys.meta_path:
-            if spec is None and finder is not SafeFilesOnly:  # such as that of an editable installation
+            if spec is None and finder is not self:  # such as that of an editable installation
                 spec = finder.find_spec(name, path, target)
         if spec is not None and spec.has_location:
             for file in filter(None, (spec.origin, spec.cached)):
-                require_safe(file)
+                self.require_safe(file)
+
+    def require_safe(self, file: str) -> None:
+        """Raise ImportError if a user other than root can change the file, or create it, unless it is as a
+        reload has accepted it."""
+        self.seen.add(file)
+        if not self._is_strict or self._accepted.get(file) == changed_at(file):
+            return
+        while not os.path.lexists(file):
+            file = os.path.dirname(file)
+        if not is_safe(file):
+            raise ImportError(f"{file} would run as root, and another user can change it")
 
 
-def require_safe(file: str) -> None:
-    """Raise ImportError if a user other than root can change the file, or create it."""
-    while not os.path.lexists(file):
-        file = os.path.dirname(file)
-    if not is_safe(file):
-        raise ImportError(f"{file} would run as root, and another user can change it")
+def changed_at(path: str) -> int:
+    """Return the ctime in nanoseconds, which no user can set, or 0 for a missing file."""
+    try:
+        return os.stat(path).st_ctime_ns
+    except (OSError, ValueError):
+        return 0

@@ -48,7 +48,8 @@ MAX_RUNNING: Final = 1000  # runs at a time in one worker
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The first message. `sources` replace the files of their paths. `forks`: a process for each run."""
+    """The first message. `sources` replace the files of their paths. `forks`: a process for each run.
+    `accepted` has the ctime of the files that the last reload has run, which script security lets pass."""
 
     runs_as: RunsAs
     functions: tuple[Function | None, ...]  # None: it is known to be unusable
@@ -58,6 +59,7 @@ class Setup:
     ssl_files: SslFiles | None
     shows_output: bool
     forks: bool = False
+    accepted: Mapping[str, int] | None = None
 
 
 @dataclass(frozen=True, slots=True)

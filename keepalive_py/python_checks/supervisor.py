@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import signal
+import time
 from collections.abc import Callable
 from typing import Final
 
@@ -22,6 +23,7 @@ from keepalive_py.printable import printable
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem
 from keepalive_py.python_checks.calling import CLEAN_UP_TIME
+from keepalive_py.python_checks.importing import changed_at
 from keepalive_py.python_checks.messages import (
     HEARTBEAT,
     IMPORT_TIMEOUT,
@@ -31,6 +33,7 @@ from keepalive_py.python_checks.messages import (
     Setup,
     decode_verdict,
 )
+from keepalive_py.python_checks.vetting import unattended
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import WorkerProcess
@@ -40,6 +43,7 @@ __all__ = ["Supervisor", "Ticket"]
 MODULE: Final = "keepalive_py.python_checks.worker"
 MAX_SILENCE: Final = 1.5  # s until a worker with runs counts as blocked
 RELAPSE_TIME: Final = 600.0  # s; a single end can be the work of an operator, or of a very slow leak
+CTIME_STEP: Final = 10**9  # ns; the coarsest times of file systems
 MAX_WAIT: Final = 60.0  # s of a run in the queue
 INTERRUPTED: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or has ended during the check")
 CRASHES: Final = "crashes its worker"
@@ -98,6 +102,8 @@ class Supervisor(WorkerProcess):
         self._import_timer: asyncio.TimerHandle | None = None
         self._watchdog: asyncio.TimerHandle | None = None
         self._silence = 0.0
+        self._started_at = 0  # ns of Unix time
+        self._files: set[str] = set()  # on which its imports depend
         self._lost_at: float | None = None
         self._starting = self._loop.create_task(self.start(), name=self.title)
 
@@ -175,7 +181,12 @@ class Supervisor(WorkerProcess):
 
     def _on_start(self) -> None:
         functions = tuple(None if each in self.errors else each for each in self.setup.functions)
-        self.send(replace(self.setup, functions=functions))
+        runs_as = self.setup.runs_as
+        is_again = self._started_at or self.setup.accepted is not None
+        if is_again and not all(each is None or each.is_ours for each in functions):
+            runs_as = unattended(runs_as)
+        self._started_at = time.time_ns()
+        self.send(replace(self.setup, functions=functions, runs_as=runs_as))
         self._limit_import(None)
 
     def _on_message(self, message: object) -> None:
@@ -188,7 +199,10 @@ class Supervisor(WorkerProcess):
                 self._limit_import(self.setup.functions[index])
             case ["unusable", int(index), str(text)]:
                 self._set_unusable(self.setup.functions[index], text)
-            case ["ready", dict(sources)]:
+            case ["ready", dict(sources), dict(files)]:
+                self._files.update(files)
+                if self.setup.accepted is None:
+                    self.setup = replace(self.setup, accepted=files)
                 self._end_imports()
                 self.setup, self.is_ready = replace(self.setup, sources=sources), True
                 self.imported.set()
@@ -199,6 +213,21 @@ class Supervisor(WorkerProcess):
                 log.frequent_event(f"{self.title}: {printable(text)}", kind="worker")
 
     # Imports.
+
+    def would_fail_again(self) -> bool:
+        """Return whether only modules are missing, and no file has changed since. Another import would just
+        repeat the effects of the code in front of them."""
+        return (
+            bool(self._files)
+            and all("No module named" in error for error in self.errors.values())
+            and all(changed_at(path) < self._started_at - CTIME_STEP for path in self._files)
+        )
+
+    def note_attempt(self, spare: Supervisor) -> None:
+        """Take over why the same imports have failed in another worker."""
+        self.errors.update({each: text for each, text in spare.errors.items() if each in self.errors})
+        self._files |= spare._files
+        self._started_at = spare._started_at if spare.is_ready else self._started_at
 
     def _limit_import(self, function: Function | None) -> None:
         self._end_imports()

@@ -10,7 +10,7 @@ import stat
 from functools import cache
 from typing import Final
 
-from keepalive_py.checkers.called.common import CalledCheck, Option, RunsAs
+from keepalive_py.checkers.called.common import CalledCheck, Function, Option, RunsAs
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
@@ -24,7 +24,7 @@ from keepalive_py.notify.security import ScriptPolicy, account, daemon_account, 
 from keepalive_py.python_checks.libraries import find_missing
 from keepalive_py.sources.secret_files import SecretFile, read_secret
 
-__all__ = ["read_option", "vet"]
+__all__ = ["read_option", "unattended", "vet"]
 
 MAX_OPTION_BYTES: Final = 65536
 UNPRIVILEGED_USER: Final = "nobody"
@@ -34,11 +34,13 @@ class CannotRun(Exception):
     """The text says why, and what helps."""
 
 
-def vet(loaded: Loaded) -> Loaded:
-    """Return the configuration with account, options from files and obstacle in each Python check."""
+def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
+    """Return the configuration with account, options from files and obstacle in each Python check.
+
+    `running` makes it a retry without a reload: script security then applies to the checks that return."""
     config = loaded.config
     assert config is not None
-    vetting = _Vetting(config)
+    vetting = _Vetting(config, running)
     services = tuple(
         replace_fields(vs, real_servers=map_values(vs.real_servers, vetting.real_server))
         for vs in config.virtual_servers
@@ -49,6 +51,16 @@ def vet(loaded: Loaded) -> Loaded:
         diagnostics=(*loaded.diagnostics, *vetting.diagnostics.values()),
         watched=(*loaded.watched, *sorted(map(escaped, vetting.files))),
     )
+
+
+def unattended(runs_as: RunsAs) -> RunsAs:
+    """Return the account of a worker that starts without a reload; see `security.vet_unattended`."""
+    return replace(runs_as, is_strict=0 in (runs_as.uid, runs_as.gid))
+
+
+def _running_functions(config: Config) -> set[tuple[RunsAs | None, Function]]:
+    checks = (check for vs in config.virtual_servers for rs in vs.real_servers for check in rs.checks)
+    return {(check.runs_as, check.function()) for check in checks if isinstance(check, CalledCheck)}
 
 
 def _read_file(path: str) -> SecretFile:
@@ -70,7 +82,8 @@ def read_option(option: Option) -> Option:
 class _Vetting:
     """Looks once at what a thousand servers share, and reports it once."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, running: Config | None) -> None:
+        self._running = None if running is None else _running_functions(running)
         self.diagnostics: dict[str, Diagnostic] = {}
         self.files: set[str] = set()
         self._policy = ScriptPolicy.of(config.global_defs)
@@ -93,6 +106,8 @@ class _Vetting:
             if check.fwmark and runs_as.uid != 0:
                 raise CannotRun("only root may set fwmark: add `user root`")
             if not function.is_ours:
+                if self._running is not None and (runs_as, function) not in self._running:
+                    runs_as = unattended(runs_as)
                 self._check_code(check, function.file, runs_as)
             elif command := self._find_missing(check.EXTRA):
                 raise CannotRun(f"the extra `{check.EXTRA}` is missing; install it with: {command}")

@@ -32,8 +32,8 @@ from keepalive_py.python_checks.importing import (
     CheckFunction,
     Importer,
     SafeFilesOnly,
+    changed_at,
     describe_import_error,
-    require_safe,
 )
 from keepalive_py.python_checks.loop import WorkerLoop
 from keepalive_py.python_checks.messages import HEARTBEAT, Request, Setup, dumps
@@ -53,6 +53,7 @@ class Worker:
         self._functions: dict[Function, CheckFunction] = {}
         self._secrets: set[str] = set()
         self._heartbeat: asyncio.TimerHandle | None = None
+        self._gate = SafeFilesOnly(setup.accepted or {}, is_strict=setup.runs_as.is_strict)
         self.runs: ConcurrentRuns | ForkedRuns
 
     def start(self) -> None:
@@ -64,13 +65,13 @@ class Worker:
         try:
             _become(setup.runs_as)
         except OSError as error:
+            needs = "; the daemon needs CAP_SETUID and CAP_SETGID"
             for index in range(len(setup.functions)):
                 self._channel.send(
-                    ["unusable", index, f"cannot become user {setup.runs_as}: {error.strerror}"]
+                    ["unusable", index, f"cannot become user {setup.runs_as}: {error.strerror}{needs}"]
                 )
         else:
-            if setup.runs_as.is_strict:
-                sys.meta_path.insert(0, SafeFilesOnly)
+            sys.meta_path.insert(0, self._gate)
             self._import(is_ours=False)
         # A change of the user clears this setting. A function that blocks would outlive a killed daemon.
         end_with_parent()
@@ -84,7 +85,8 @@ class Worker:
         else:
             self.runs = ConcurrentRuns(self._loop, self._functions, self._channel.send)
         self._loop.on_progress = self._on_progress
-        self._channel.send(["ready", self._importer.sources])
+        files = {path: changed_at(path) for path in self._gate.seen.copy()}
+        self._channel.send(["ready", self._importer.sources, files])
 
     def _import(self, *, is_ours: bool) -> None:
         for index, function in enumerate(self._setup.functions):
@@ -96,8 +98,8 @@ class Worker:
                     self._channel.send(["unusable", index, describe_import_error(error)])
 
     def _load(self, function: Function) -> CheckFunction:
-        if function.file and function.file not in self._setup.sources and self._setup.runs_as.is_strict:
-            require_safe(function.file)
+        if function.file and function.file not in self._setup.sources:
+            self._gate.require_safe(function.file)
         loaded = self._importer.load(function)
         if (tls := function.tls) is None:
             return loaded

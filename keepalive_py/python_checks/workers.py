@@ -160,9 +160,10 @@ class Workers:
         """Replace each worker with errors if a new one has fewer. Return those that remain."""
         await self.wait_imported()
         for worker in {each for each in self._workers.values() if each.errors and self._imports.problems}:
-            spare = Supervisor(
-                worker.name, replace(worker.setup, sources={}, forks=False), self._imports.wake
-            )
+            if worker.would_fail_again():
+                continue
+            setup = replace(worker.setup, sources={}, forks=False, accepted=worker.setup.accepted or {})
+            spare = Supervisor(worker.name, setup, self._imports.wake)
             try:
                 await spare.imported.wait()
                 if spare.is_ready and spare.errors.keys() < worker.errors.keys():
@@ -170,6 +171,8 @@ class Workers:
                         key: spare if each is worker else each for key, each in self._workers.items()
                     }
                     spare = worker
+                else:
+                    worker.note_attempt(spare)
             finally:
                 self._retire(spare)
         errors = {

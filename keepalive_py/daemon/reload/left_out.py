@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.daemon.reload.loading import LoadedConfig, vet_again
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.errors import KeepaliveError
@@ -58,9 +57,6 @@ class LeftOut:
                 raise KeepaliveError(f"this would be lost: {new[key]}")
             for name, file in _keys(before) - _keys(after):
                 raise KeepaliveError(f"vrrp_instance {name} would lose the key {file}")
-            for diagnostic in new_diagnostics(before.diagnostics, after.diagnostics):
-                if diagnostic.code == "python-security":
-                    raise KeepaliveError(diagnostic.summary)
             await self._replace(before, after)
         elif self._running.loaded is before:
             return tuple(new[key] for key in old)  # with today's reasons

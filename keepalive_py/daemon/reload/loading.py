@@ -199,12 +199,14 @@ def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
 def vet_again(before: LoadedConfig) -> LoadedConfig:
     """Return the same configuration with the scripts and keys that can be used now."""
     assert before.unvetted is not None
-    after = vet_on_host(before.unvetted, before.refused_scripts)
+    after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
     kept = ("files", "watched", "begun", "capture", "generation", "instead_of", "why", "pinned")
     return dataclasses.replace(after, **{name: getattr(before, name) for name in kept})
 
 
-def vet_on_host(unvetted: Loaded, retried: frozenset[Script] = frozenset()) -> LoadedConfig:
+def vet_on_host(
+    unvetted: Loaded, retried: frozenset[Script] = frozenset(), running: Config | None = None
+) -> LoadedConfig:
     loaded = unvetted
     if loaded.config is not None and loaded.config.bfd_instances:
         from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords  # imports hashlib
@@ -213,7 +215,7 @@ def vet_on_host(unvetted: Loaded, retried: frozenset[Script] = frozenset()) -> L
     if loaded.config is not None and any(each.hmac for each in loaded.config.vrrp_instances.values()):
         loaded = read_hmac_keys(loaded)
     if loaded.config is not None and loaded.config.has_python_checks():
-        loaded = import_module(PYTHON_VETTING).vet(loaded)
+        loaded = import_module(PYTHON_VETTING).vet(loaded, running)
     ready = check_interfaces(check_scripts(loaded, retried))
     left_out = (*missing_files(ready.errors), *ready.left_out)
     return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
