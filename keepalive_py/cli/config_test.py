@@ -10,6 +10,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.notify.script_text import all_scripts
 
 EXIT_COMMAND_LINE = 1
 EXIT_NO_CONFIG = 6
@@ -36,7 +37,7 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     print_diagnostics([each for each in ready.diagnostics if each.code not in DIALECT_NOTES], out)
     if notes := [each for each in ready.diagnostics if each.code in DIALECT_NOTES]:
         print(one_line(notes), file=out)
-    for remark in (*ready.remarks, *fullnat_remarks(ready.config)):
+    for remark in (*ready.remarks, *fullnat_remarks(ready.config), *script_remarks(ready.config)):
         print(remark, file=out)
     status = ready.exit_status_of_test
     if options.strict and not status and any(each.severity is Severity.ERROR for each in ready.diagnostics):
@@ -49,6 +50,14 @@ def one_line(notes: list[Diagnostic]) -> str:
     own = ", ".join(each.summary.split()[-1] for each in notes if each.code == "own-keyword")
     others = dict.fromkeys(each.summary for each in notes if each.code != "own-keyword")
     return "note: " + "; ".join([f"keepalived does not know {own}", *others] if own else others)
+
+
+def script_remarks(config: Config | None) -> list[str]:
+    if config is None or not any(all_scripts(config)):
+        return []
+    from keepalive_py.notify.script_needs import unmet_needs  # imports ctypes
+
+    return [f"warning: {problem}; {problem.remedy}" for problem in unmet_needs(config)]
 
 
 def fullnat_remarks(config: Config | None) -> list[str]:

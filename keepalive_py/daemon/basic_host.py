@@ -6,16 +6,18 @@ from collections.abc import Sequence
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.known_blocks import KnownBlocks
-from keepalive_py.config.model import Mail
+from keepalive_py.config.model import Config, Mail
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
 from keepalive_py.notify.mail import MailMessage, SmtpFailed, send_mail
+from keepalive_py.notify.script_needs import unmet_needs
 from keepalive_py.notify.scripts import Launch
 from keepalive_py.notify.security import Account, account
 from keepalive_py.probing import Engine
 from keepalive_py.probing.ring import open_ring
+from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 from keepalive_py.system.process import go_realtime
@@ -38,6 +40,9 @@ class BasicHost(VrrpHost):
 
     def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
         return NotifyLauncher(engine, credentials).launch
+
+    def examine_scripts(self, config: Config) -> list[Problem]:
+        return list(unmet_needs(config))
 
     def find_account(self, user: str, group: str | None) -> Account:
         return account(user, group)

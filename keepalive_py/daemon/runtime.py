@@ -157,8 +157,9 @@ class DaemonRuntime:
         node = Node(self.state)
         launch = host.create_launcher(engine, self.credentials)
         notifier = Notifier(
-            launch, host.find_account, time.time, host.open_fifo, host.send_mail, self.credentials.objection
-        )
+            launch, host.find_account, time.time, host.open_fifo, host.send_mail, self.credentials.objection,
+            host.examine_scripts,
+        )  # fmt: skip
         vrrp_options = VrrpOptions(
             self.state,
             self.paths.vrrp_pid,

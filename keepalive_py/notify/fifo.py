@@ -7,6 +7,7 @@ loses lines and does not delay the daemon.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import select
 
@@ -28,6 +29,7 @@ class Fifo:
         self.path = path
         self.created = False
         self.descriptor = -1
+        self._owners = allowed_owners(owner)
         self.created = create(path)
         try:
             self.descriptor = open_existing(path, owner)
@@ -51,6 +53,28 @@ class Fifo:
         readable = select.poll()
         readable.register(self.descriptor, select.POLLIN)
         return bool(readable.poll(0))
+
+    def has_other_reader(self) -> bool:
+        """Return whether another process has the FIFO open for reading, or that cannot be known.
+
+        Opening it for writing fails with ENXIO without a reader (fifo(7)), so this process gives up its own
+        reading end for a moment. /proc would not show the descriptors of other users to a restricted daemon.
+        """
+        try:
+            writer = open_fifo(self.path, os.O_WRONLY, self._owners)
+        except OSError:
+            return True
+        os.close(self.descriptor)
+        self.descriptor = writer  # it keeps the unread lines
+        try:
+            os.close(open_fifo(self.path, os.O_WRONLY, self._owners))
+        except OSError as error:
+            return error.errno != errno.ENXIO
+        finally:
+            with contextlib.suppress(OSError):  # it was removed, and will be created again
+                self.descriptor = open_fifo(self.path, os.O_RDWR, self._owners)
+                os.close(writer)
+        return True
 
     def close(self) -> None:
         """Close the FIFO, and remove it if we created it."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import signal
 from collections.abc import Callable
 from typing import Final
@@ -11,6 +13,7 @@ from keepalive_py.config.model import NotifyFifo
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import replace
 from keepalive_py.notify.fifo import Fifo, FifoError
+from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.notify.scripts import Launch, LaunchFailed, Running
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -18,6 +21,17 @@ from keepalive_py.system.conditions import Condition
 
 READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
 STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
+
+
+def _is_forked(script: Script, path: str) -> bool:
+    """Return whether a subshell of the script runs. One that opens the FIFO for each line has it closed while
+    it works."""
+    words = os.fsencode("\0".join((*script.argv, path, "")))
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
+            if file.read().endswith(words):
+                return True
+    return False
 
 
 class KeptFifo:
@@ -38,7 +52,7 @@ class KeptFifo:
         self._launch = launch
         self._objection = objection
         self._reader: Running | None = None
-        self._may_be_detached = False  # the script has ended well, and may have left a child that reads
+        self._ended: Running | None = None  # the last run, which may have left a child that reads
         self._timer: asyncio.TimerHandle | None = None
         self._condition = Condition()
         self.repair(is_vetted=True)
@@ -73,11 +87,26 @@ class KeptFifo:
         is_read = not self.fifo.has_unread()
         if is_read:
             self._condition.clear(kind="fifo_full")
-        if self._script is not None and self._reader is None and not (self._may_be_detached and is_read):
-            if self._may_be_detached:
-                self._report_reader(f"{self._script.command} has ended, and lines stay unread")
-            self._start_reader(self._script, is_vetted=is_vetted)
+            self._condition.clear(kind="fifo_unread")
+        if self._script is not None and self._reader is None:
+            self._replace_reader(self._script, self.fifo, is_read=is_read, is_vetted=is_vetted)
         self._condition.retry(self.repair)
+
+    def _replace_reader(self, script: Script, fifo: Fifo, *, is_read: bool, is_vetted: bool) -> None:
+        """Start the script unless it has left a reader. Two would apply the lines in any order."""
+        if self._ended is not None:
+            if fifo.has_other_reader() or _is_forked(script, self._path):
+                self._condition.clear(kind="fifo_script_ended")
+                if not is_read:
+                    text = f"{script.command} has ended, and what it has started leaves lines unread"
+                    remedy = "make the reader faster, or end it; the daemon then starts the script again"
+                    self._fail("fifo_unread", "the reader of the notify FIFO is behind", text, remedy)
+                return
+            if not self._ended.failure:
+                if is_read:
+                    return
+                self._report_reader(f"{script.command} has ended, and lines stay unread")
+        self._start_reader(script, is_vetted=is_vetted)
 
     def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
         """Start the script, with the path of the FIFO as last argument."""
@@ -85,7 +114,7 @@ class KeptFifo:
         def on_exit() -> None:
             if reader is None or reader is not self._reader:
                 return
-            self._reader, self._may_be_detached = None, not reader.failure
+            self._reader, self._ended = None, reader
             text = f"notify fifo script of {self._path} terminated"
             if reader.failure:
                 self._report_reader(f"{text}: {script.command}: {reader.failure}")
@@ -106,7 +135,7 @@ class KeptFifo:
                     self._condition.report(problem, lasts=STABLE_TIME)
 
     def _report_reader(self, text: str) -> None:
-        remedy = "mend the script; the daemon starts it again"
+        remedy = with_rights_remedy("mend the script; the daemon starts it again")
         self._fail("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
 
     def _fail(self, kind: str, what: str, text: str, remedy: str) -> None:
@@ -114,7 +143,7 @@ class KeptFifo:
         self._condition.retry(self.repair)
 
     def _close_fifo(self) -> None:
-        reader, self._reader, self._may_be_detached = self._reader, None, False
+        reader, self._reader, self._ended = self._reader, None, None
         if reader is not None:
             reader.kill(signal.SIGTERM)
         if self.fifo is not None:

@@ -18,7 +18,9 @@ from keepalive_py.notify.kept_fifo import KeptFifo
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, NotifyScripts
 from keepalive_py.notify.security import Account
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
+from keepalive_py.system.conditions import Condition
 
 if TYPE_CHECKING:
     from keepalive_py.health.events import Event
@@ -44,11 +46,14 @@ class Notifier(Component):
         open_fifo: Callable[[str, Account | None], Fifo] = Fifo,
         transmit: SendMail = send_mail,
         objection: Callable[[Script], str] = lambda script: "",
+        unmet_needs: Callable[[Config], list[Problem]] = lambda config: [],
     ) -> None:
         self.launch = launch
         self.account = account
         self.open_fifo = open_fifo
         self.objection = objection
+        self._unmet_needs = unmet_needs
+        self._needs = Condition()
         self.wall_time = wall_time
         self.settings = GlobalDefs()
         self.scripts = NotifyScripts(launch)
@@ -64,6 +69,7 @@ class Notifier(Component):
         self.settings = config.global_defs
         self.mailer.configure(self.settings.mail)
         self.scripts.failures.retain(scripts_of(config, None))
+        self._needs.set(self._unmet_needs(config))
         configured = self._configured_fifos()
         for settings in list(self.fifos):
             if settings not in configured or (has_other_user and settings.script):

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
@@ -32,7 +33,7 @@ class ScriptFailures:
             self._failed[program] = script, (version := _version_of(program))
             evidence, remedy = (
                 f"{script.command}: {failure}",
-                f"mend {program}, and do what it should have done",
+                with_rights_remedy(f"mend {program}, and do what it should have done"),
             )
             problem = Problem("script_failed", "the script has failed", program, evidence, remedy)
             self._condition.report(problem, lasts=None if version is None else REPORT_TIME)

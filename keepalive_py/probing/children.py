@@ -41,6 +41,7 @@ __all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "Started",
 KILL_SEQUENCE: Final = (2.0, 2.0, 10.0)
 CLOSE_TIMEOUT: Final = 1.0  # seconds, after SIGTERM and after SIGKILL
 SHELL: Final = "/bin/sh"
+USER_NEEDS: Final = "for which the daemon needs CAP_SETUID and CAP_SETGID"
 WRAPPER: Final = "chroot"
 WRAPPER_FAILED, CANNOT_EXECUTE, NOT_FOUND = 125, 126, 127  # exit statuses of chroot(1)
 EXEC_ERRORS: Final = frozenset(
@@ -168,6 +169,9 @@ class Launcher:
             number = error.errno or 0
             if number in EXEC_ERRORS:
                 raise cannot_execute(script.argv[0], number) from None
+            if number == errno.EPERM and credentials is not None:
+                user = f"{credentials.uid}:{credentials.gid}"
+                raise local_error(number, f"starting {script.argv[0]} as user {user}, {USER_NEEDS}") from None
             raise local_error(number, f"starting {script.argv[0]}") from None
 
     def _spawn(self, argv: tuple[str, ...], credentials: Credentials | None) -> Process:
@@ -316,7 +320,7 @@ class Child:
                 self.link_target or self.argv[0], errno.ENOENT if status == NOT_FOUND else errno.EACCES
             )
         if name == WRAPPER and status == WRAPPER_FAILED:
-            return LocalProbeError(Reason.LOCAL_ERROR, "chroot could not change the user")
+            return LocalProbeError(Reason.LOCAL_ERROR, f"chroot could not change the user, {USER_NEEDS}")
         if status and self.link_target and not os.path.exists(self.link_target):
             # Its interpreter may not have found it, or the files beside it.
             return LocalProbeError(Reason.LOCAL_ERROR, f"{self.link_target} was removed while it ran")

@@ -38,6 +38,7 @@ from keepalive_py.notify.security import Account
 from keepalive_py.observer.relay import Relay
 from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
@@ -205,6 +206,10 @@ class SimulatedHost(Host):
 
     def create_launcher(self, engine: Engine, credentials: ScriptCredentials) -> Launch:
         return self._record_script
+
+    def examine_scripts(self, config: Config) -> list[Problem]:
+        """The name and the unit of the real daemon are not known here."""
+        return []
 
     def _record_script(self, script: Script, on_exit: Callable[[], None]) -> Running:
         records, settings = self.environment.records, self.environment.programs.config.global_defs

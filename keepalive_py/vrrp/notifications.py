@@ -20,6 +20,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.config.vrrp_consistency import first_set
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.notify.notifier import Notifier
+from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.notify.scripts import LaunchFailed, Running
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.errno_map import LocalProbeError
@@ -171,6 +172,7 @@ class Notifications:
     def problems(self) -> Iterator[Problem]:
         for (kind, name), queue in self._queues.items():
             remedy = "mend the script" + ("" if queue.retry else " and run it; notify_retry would repeat it")
+            remedy = with_rights_remedy(remedy)
             for script, failure in queue.failures.items() if self._block(kind, name) else ():
                 where = f"{'vrrp_instance' if kind == 'INSTANCE' else 'vrrp_sync_group'} {name}"
                 what = "the notify script of the present state has failed"

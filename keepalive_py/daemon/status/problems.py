@@ -15,7 +15,8 @@ from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.health.decision import is_served
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import Tier
-from keepalive_py.health.verdict import Unknown
+from keepalive_py.health.verdict import Failed, Unknown
+from keepalive_py.notify.script_needs import is_restricted, restricted_failure
 from keepalive_py.plan.steps import AddService
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system import keeper
@@ -42,6 +43,7 @@ class BalancerProblems(Component):
         yield from merged(self._services_without_server())
         yield from merged(self._balancer.order.problems(writer.mirror.present))
         yield from merged(self._checks_without_result())
+        yield from self._restricted_checks()
         yield from merged(self._overdue_checks())
         yield from self._late_checks()
         yield from self._configuration()
@@ -77,6 +79,18 @@ class BalancerProblems(Component):
                         evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                         remedy = "correct the check, or mend this node: keepalive-ctl checks"
                         yield Problem("check_cannot_run", what, where, evidence, remedy)
+
+    def _restricted_checks(self) -> Iterator[Problem]:
+        """A MISC_CHECK that passes on one server has the rights that it needs."""
+        failed, passed = {}, set()
+        for service in self._balancer.services if is_restricted() else ():
+            for checker in (each for server in service.servers for each in server.checkers):
+                if checker.config.KIND == "MISC_CHECK":
+                    if isinstance(checker.last, Failed) and checker.last.exit_status:
+                        failed[checker.config.label()] = checker.last.exit_status
+                    else:
+                        passed.add(checker.config.label())
+        yield from (restricted_failure(each, failed[each]) for each in failed if each not in passed)
 
     def _overdue_checks(self) -> Iterator[Problem]:
         what = "a check has given no verdict for three intervals, so a change of the server goes unnoticed"

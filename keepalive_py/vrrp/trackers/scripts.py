@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.health.verdict import Reason
+from keepalive_py.notify.script_needs import is_restricted, restricted_failure
 from keepalive_py.probing.children import Launcher, Outcome, Started
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.problem import Problem
@@ -70,7 +71,9 @@ class ScriptRun:
 
     def _on_exit(self, outcome: Outcome) -> None:
         self._child = None
-        if isinstance(outcome, Exit):
+        if isinstance(outcome, Exit) and outcome.status and is_restricted():
+            self._condition.set([restricted_failure(f"vrrp_script {self.script.name}", outcome.status)])
+        elif isinstance(outcome, Exit):
             self._condition.clear()
         else:
             name, command = self.script.name, self.script.script and self.script.script.command

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -29,3 +30,11 @@ def test_every_unit_restricts_calls_files_and_capabilities(path: Path) -> None:
         "RestrictNamespaces", "SystemCallArchitectures", "SystemCallFilter", "UMask",
     }  # fmt: skip
     assert "SystemCallErrorNumber=EPERM" in lines  # otherwise an unexpected call kills the daemon
+
+
+def test_the_drop_in_for_scripts_lifts_each_restriction() -> None:
+    restrictions = TEMPLATE.read_text().partition("its scripts may do")[2].partition("[Install]")[0]
+    lifted = TEMPLATE.with_name("script-rights.conf.j2").read_text()
+    assert (
+        {"UMask"} < set(re.findall(r"(?m)^(\w+)=", restrictions)) <= set(re.findall(r"(?m)^(\w+)=", lifted))
+    )

@@ -1,0 +1,152 @@
+"""Read the configured scripts for what they need of their surroundings. None of them runs here.
+
+This searches text: it follows plain variables and the scripts that a script names, but no computed names.
+Results name places and never quote a line, which may have a password.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.config.build import scripts_of
+from keepalive_py.config.model import Config
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.sources.files import content_of
+
+__all__ = [
+    "addresses_keepalived",
+    "all_scripts",
+    "find_places",
+    "is_privileged",
+    "is_read_only",
+    "uses_its_program",
+    "writes_in_vain",
+]
+
+MAX_BYTES: Final = 1 << 18
+MAX_LINE: Final = 1000  # characters
+MAX_FILES: Final = 20  # for one program
+MAX_VARIANTS: Final = 20  # of the arguments of one program: ten thousand servers may each have their own
+OF_THE_SYSTEM: Final = ("/bin/", "/sbin/", "/lib/", "/usr/bin/", "/usr/sbin/", "/usr/lib/", "/etc/init.d/")
+NO_FILES: Final = ("/proc/", "/sys/", "/dev/")
+
+# The patterns are compiled at their first use, which most nodes never have.
+NAME: Final = r"(?:\[k\]|k)eepalive(?:d|\[d\])?(?:\.service)?(?![\w/.-])"
+FINDERS: Final = (
+    "killall|pkill|pgrep|pidof|killproc|ps|e?grep(?! +-v)|systemctl|service|journalctl|invoke-rc.d"
+    "|start-stop-daemon|supervisorctl|monit"
+)
+COMMAND: Final = (
+    r"(?:^|[;&|()`{!\[]|\s-c|\b(?:if|then|else|do|exec|nohup|sudo|timeout \w+)\s)[\s'\"]*(?:/[\w/]*/)?"
+)
+PRIVILEGED: Final = (
+    "sudo|su|runuser|u?mount|drbdadm|exportfs|vgchange|lvchange|nsenter|unshare|podman|ip netns|reboot"
+    r"|sendmail|mailx?|crontab|dmesg|ntpdate|lsof|fuser|(?:ss|netstat) +-\w*p\w*|chown|install .*-o"
+)
+PATH: Final = r"(?<![\w$})./:-])/[\w./+@-]+"
+
+
+def all_scripts(config: Config) -> Iterator[Script]:
+    """Yield each command, also those of lists and of all FIFOs."""
+    fifos = (config.global_defs.notify_fifo, config.global_defs.vrrp_notify_fifo)
+    for script in (*scripts_of(config), *(fifo.script for fifo in fifos if fifo and fifo.script)):
+        yield from (each for each in (script, *script.then) if each.argv)
+
+
+def addresses_keepalived(line: str) -> bool:
+    """Return whether the line uses keepalived's process or unit name."""
+    by_name = rf"\b(?:{FINDERS})\b[^;&|>]*?(?<![\w/.-]){NAME}|(?:init\.d|bin)/{NAME}|\bawk .{{1,9}}keepalived"
+    return "eepalive" in line and bool(re.search(by_name, line) or uses_its_program(line))
+
+
+def uses_its_program(line: str) -> bool:
+    """Return whether the line needs more than the name: keepalived's file, or its number of processes."""
+    by_file = rf"{COMMAND}(?<!init\.d/)keepalived(?:\s+-|\s*(?:$|[;&]))|(?:killall|--exec)\b.*bin/{NAME}"
+    counted = rf"\b(?:ps|pgrep|pidof)\b.*{NAME}.*\bwc\b|grep +-\w*c.*{NAME}"
+    return "eepalive" in line and bool(re.search(f"{by_file}|{counted}", line))
+
+
+def is_privileged(line: str) -> bool:
+    """Return whether the line needs more than the capabilities of our unit. So does a chmod after chown."""
+    return bool(re.search(rf"{COMMAND}(?:{PRIVILEGED})(?![\w=./-])|/proc/1/", line))
+
+
+def writes_in_vain(line: str) -> bool:
+    """Return whether the line writes where this process cannot."""
+    written = re.findall(rf">\s*[\"']?({PATH})", line)
+    writers = r"cp|mv|ln|rm|tee|touch|mkdir|chmod|chown|install|rsync|sed +-i\S*"
+    for words in re.findall(rf"{COMMAND}(?:{writers})\s+((?:'[^']*'|\"[^\"]*\"|[^;&|<>)'\"])+)", line):
+        written += re.findall(rf"({PATH})\S*[\s\d]*$", words)
+    written += re.findall(r"(/(?:usr/local|opt|home|srv)/[\w./-]+)/sbin/\w", line)  # a server's own prefix
+    return any(map(is_read_only, written))
+
+
+def is_read_only(path: str) -> bool:
+    while True:
+        try:
+            return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
+        except OSError:
+            if path == (path := os.path.dirname(path)):
+                return False
+
+
+def find_places(scripts: Iterable[Script], matches: Callable[[str], bool]) -> dict[str, str]:
+    """Return the places of the lines that match, by the configured program."""
+    variants: dict[str, dict[tuple[str, ...], Script]] = {}
+    for script in scripts:
+        known = variants.setdefault(script.argv[0], {})
+        if len(known) < MAX_VARIANTS:
+            known.setdefault(script.argv, script)
+    places = {
+        program: {place: None for each in known.values() for place, line in _lines(each) if matches(line)}
+        for program, known in variants.items()
+    }
+    return {program: ", ".join(each) for program, each in places.items() if each}
+
+
+def _lines(script: Script) -> Iterator[tuple[str, str]]:
+    """Yield the command and the lines of its files, each with its place."""
+    command = " ".join((script.link or script.argv[0], *script.argv[1:]))[:MAX_LINE]
+    yield (f"{script.where.file}:{script.where.line}" if script.where else "its command"), command
+    values = {str(number): word for number, word in enumerate(script.argv)}
+    files = dict.fromkeys((script.argv[0], *re.findall(PATH, " ".join(script.argv[1:]))), True)
+    waiting = list(files)
+    for _ in range(MAX_FILES):
+        if not waiting:
+            return
+        file, begun = waiting.pop(0), ""
+        for number, written in enumerate(_read(file, is_script=files[file]).split("\n"), 1):
+            if written.endswith("\\"):
+                begun += written[:-1]
+                continue
+            line, begun = _expand((begun + written)[:MAX_LINE], values, os.path.dirname(file)), ""
+            if assigned := re.fullmatch(r"(?:\w+ )?(\w+) *= *[\"']?([^\"'`(;]*)[\"']?", line):
+                values[assigned[1]] = assigned[2]
+            elif loop := re.match(r"for (\w+) in ([^;]*)", line):
+                values[loop[1]] = loop[2]
+            yield f"{file}:{number}", line
+            for path in re.findall(PATH, line):
+                if path not in files and not path.startswith(OF_THE_SYSTEM) and os.path.isfile(path):
+                    files[path] = line.startswith((". ", "source ")) or path.endswith((".sh", ".py"))
+                    waiting.append(path)
+
+
+def _expand(line: str, values: dict[str, str], directory: str) -> str:
+    """Return the line without its comment and messages, and with the known variables."""
+    line = re.sub(r"(^|\s)#.*", "", line).strip()
+    line = re.sub(r"""\b(echo|logger|printf?|log)\b(?:"(?:[^"`$]|\$(?!\())*"|[^;&|>"`(])*""", r"\1 ", line)
+    line = re.sub(r'(?:\$\(|`)dirname "?\$0"?[)`]"?', lambda _: directory, line)
+    return re.sub(r"\$\{?(\w+)\}?", lambda name: values.get(name[1], name[0]), line)[:MAX_LINE]
+
+
+def _read(path: str, *, is_script: bool) -> str:
+    """Return "" for a binary or unreadable file. Unless it `is_script`, it must begin with `#!`."""
+    try:
+        content = b"" if path.startswith(NO_FILES) else content_of(path, MAX_BYTES)
+    except (OSError, ValueError):
+        return ""
+    is_text = b"\0" not in content and (is_script or content.startswith(b"#!"))
+    return content.decode(errors="replace") if is_text else ""
