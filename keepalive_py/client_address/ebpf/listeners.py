@@ -47,6 +47,8 @@ def save_syn(proc: Path = Path("/proc")) -> int:
 def _listening(process: Path) -> Iterator[str]:
     """Yield the listening sockets in the namespace of a process, as /proc/PID/fd names them."""
     for name in ("net/tcp", "net/tcp6"):
+        if not (process / name).exists():  # a kernel with ipv6.disable=1
+            continue
         for line in (process / name).read_text().splitlines()[1:]:
             fields = line.split()
             if fields[3] == LISTEN:
