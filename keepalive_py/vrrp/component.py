@@ -212,9 +212,8 @@ class VrrpComponent(Component):
             return None
         finally:
             self._dump_requests.remove(answer)
-        return State(
-            config, self._settings, dump, dict(self._trackers.values), self._trackers.running_scripts()
-        )
+        values = self._trackers.values | self._trackers.withheld
+        return State(config, self._settings, dump, values, self._trackers.running_scripts())
 
     async def prepare_upgrade(self) -> str:
         if self._worker is None:
@@ -315,6 +314,7 @@ class VrrpComponent(Component):
         host = self._options.host
         worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file, host)
         self._inherited = await asyncio.to_thread(host.find_offered_masters, config.vrrp_instances)
+        self._trackers.is_on_trial = lambda: bool(host.find_offered_masters(self._inherited[:1]))
         masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")

@@ -124,7 +124,7 @@ def process() -> dict[str, str]:
 
 def runs_keepalived() -> bool:
     """Return whether any process of keepalived is left."""
-    return "keepalived" in output("sh", "-c", "cat /proc/[0-9]*/comm").splitlines()
+    return "/usr/sbin/keepalived" in output("sh", "-c", "readlink /proc/[0-9]*/exe").splitlines()
 
 
 def wait_master() -> None:
@@ -190,7 +190,7 @@ def install(commands: str, package: str, newer: str) -> None:
         with step(command) as facts:
             done = run(*command.split())
             facts |= {"status": done.returncode, "output": done.stdout}
-            if "takeover" in command:
+            if "has taken over" in done.stdout:
                 wait_master()
             facts["active"] = output("systemctl", "is-active", UNIT, "keepalived").split()
             facts["keepalived"] = runs_keepalived()
@@ -216,6 +216,8 @@ def reboot(links: str) -> None:
         "reboot",
         active=output(*units).split(),
         failed_units=output("systemctl", "--failed", "--plain", "--no-legend"),
+        alias=output("systemctl", "show", "--property=Id", "--value", "keepalived"),
+        **process(),
         **measure(0.0),
     )
 
@@ -226,6 +228,8 @@ def reboot(links: str) -> None:
     empty = servers_in_table()
     run("systemctl", "stop", UNIT)
     CONFIG.write_text(complete)
+    Path("/usr/local/lib/systemd/system/keepalived.service").unlink()  # as without the takeover
+    run("systemctl", "daemon-reload")
     for name, options in ((UNIT, "--check"), ("keepalived", "--vrrp -p /run/keepalived_parent.pid")):
         defaults = Path("/etc/default", name)
         defaults.write_text(defaults.read_text().replace('DAEMON_ARGS="', f'DAEMON_ARGS="{options} '))
@@ -237,6 +241,9 @@ def reboot(links: str) -> None:
 
     run("ip", "address", "add", f"{VIRTUAL_ADDRESS}/32", "dev", "lo")
     run("systemctl", "stop", "keepalived")
+    Path("/etc/default/keepalived").write_text("DAEMON_ARGS=--check\n")
+    done = run("sh", "-ec", "keepalive-ctl takeover --back; keepalive-ctl takeover")
+    report("takeover without VRRP", status=done.returncode, output=done.stdout)
     with step("install the links") as facts:
         before = process()
         done = run("apt-get", "install", "--yes", links)
@@ -250,6 +257,7 @@ def reboot(links: str) -> None:
     for action in ("stop", "start"):
         run("systemctl", action, "keepalived")
         active.append(output("systemctl", "is-active", UNIT))
+    report("rights", protected=output("systemctl", "show", "--property=ProtectSystem", "--value", UNIT))
     report("as keepalived", active=active, version=output("keepalived", "--version"), **process())
 
     with step("remove") as facts:

@@ -164,16 +164,19 @@ def test_the_package_is_installed_upgraded_and_removed_under_load(
     for name in ("restart", "reload with VRRP", "upgrade", back, takeover, "remove"):
         assert_unnoticed(steps[name])
     assert steps[back]["active"] == ["inactive", "active"]
-    assert steps[takeover]["active"] == ["active", "inactive"]
+    assert steps[takeover]["active"] == ["active", "active"]
     assert not steps[takeover]["keepalived"]
     assert steps["upgrade"]["before"] == steps["upgrade"]["after"], steps["upgrade"]["log"]
     assert "running    9.9\n" in steps["upgrade"]["version"] + "\n"
 
     assert steps["reboot"]["active"] == ["active", "active"]
+    assert (steps["reboot"]["name"], steps["reboot"]["alias"]) == ("keepalived", "keepalive-py.service")
     assert steps["reboot"]["failed_units"] == ""
     assert steps["VRRP by keepalived"]["servers_before"] == 0
     for name in ("reboot", "VRRP by keepalived"):  # the table comes before the virtual address
         assert steps[name]["refused"] == 0, steps[name]
+    assert steps["takeover without VRRP"]["status"] == 0, steps["takeover without VRRP"]
+    assert steps["rights"]["protected"] == "no"
     assert_unnoticed(steps["install the links"])
     assert steps["install the links"]["before"] == steps["install the links"]["after"]
     assert steps["as keepalived"]["version"].startswith("Keepalived v2.")

@@ -173,7 +173,7 @@ def test_there_and_back_under_load(topology: Topology, nodes: tuple[Daemon, Daem
     assert "(one) Entering MASTER STATE" not in other.lines()
 
 
-def test_the_table_stays_until_the_first_checks(topology, nodes, tmp_path):
+def test_the_table_stays_until_the_first_checks_and_returns_if_they_fail(topology, nodes, tmp_path):
     node, _ = nodes
     check = "TCP_CHECK {\nconnect_port 80\nwarmup ${WARMUP}\nretry 0\n}"
     servers = "".join(f"real_server 10.2.0.{number} 80 {{\n{check}\n}}\n" for number in (11, 12))
@@ -191,6 +191,12 @@ def test_the_table_stays_until_the_first_checks(topology, nodes, tmp_path):
 
     eventually(lambda: serving() == ["0A02000B:0050"] * 4, within=LONG, what="the first checks")
     before = table.read(topology.node)
+    node.config.write_text(f"$WARMUP=1000000\n{text.replace('connect_port 80', 'connect_port 9')}")
+    refusal = take_over(topology, "--", f"--control={tmp_path}/control.sock", status=1)
+    assert f"10.2.0.11:80 of TCP {ADDRESS}:80 no longer gets connections" in refusal
+    assert table.read(topology.node) == before
+    assert topology.node.call(find_managers) == [Manager("keepalived", node.pid)]
+
     node.config.write_text(f"$WARMUP=1000000\n{text}")
-    take_over(topology, "--", f"--control={tmp_path}/control.sock")
+    take_over(topology, "--force", "--", f"--control={tmp_path}/control.sock")
     assert table.read(topology.node) == before

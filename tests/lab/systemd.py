@@ -38,7 +38,10 @@ mkdir root{UNITS}
 for target in {" ".join(TARGETS)}; do
     printf '[Unit]\\nDefaultDependencies=no\\n' >root{UNITS}/$target.target
 done
-exec chroot root /usr/bin/env -i container=lab SYSTEMD_UNIT_PATH={UNITS} \\
+for each in $LOCAL_UNITS; do
+    mkdir -p "root$each" && mount -t tmpfs -o mode=755 units "root$each" && first="$first$each:"
+done
+exec chroot root /usr/bin/env -i container=lab SYSTEMD_UNIT_PATH=$first{UNITS} \\
     SYSTEMD_GENERATOR_PATH=/none SYSTEMD_ENVIRONMENT_GENERATOR_PATH=/none \\
     {PROGRAM} --system --unit=basic.target --log-target=console --log-level=info --show-status=no
 """
@@ -51,6 +54,8 @@ class Systemd:
     Several at a time each need a `cgroup`, the directory of a control group that becomes their root.
     """
 
+    LOCAL_UNITS: tuple[str, ...] = ()  # directories that systemd searches first; they begin empty
+
     def __init__(self, namespace: Namespace, directory: Path, cgroup: Path | None = None) -> None:
         self.namespace = namespace
         self.log = directory / "systemd.log"
@@ -61,7 +66,7 @@ class Systemd:
             self.child = namespace.call(
                 subprocess.Popen,
                 [*apart, "unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", BOOT],
-                env={**os.environ, "HERE": str(directory)},
+                env={**os.environ, "HERE": str(directory), "LOCAL_UNITS": " ".join(self.LOCAL_UNITS)},
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
         self.pid = int(eventually(self._first_process, within=LIMIT, what="the first process"))

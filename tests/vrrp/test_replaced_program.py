@@ -35,7 +35,8 @@ TIMEOUT = 60.0  # s
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[Pair]:
+def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))  # for the dumps
     keepalived = partial(Keepalived, options=("-G",))
     pair = Pair(tmp_path, keepalived, keepalived)
     yield pair

@@ -11,16 +11,25 @@ from keepalive_py.cli.takeover.replacement import replace
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--back", action="store_true", help="return to keepalived")
+    parser.add_argument("--dry-run", action="store_true", help="list what will differ, and change nothing")
+    parser.add_argument("--force", action="store_true", help="stay even if table or trackers differ")
     parser.add_argument(
         "options", nargs="*", metavar="OPTION", help="after `--`: more options for the program that starts"
     )
-    examples(parser, "keepalive-ctl takeover", "keepalive-ctl takeover -- --state-directory=/var/lib/lb")
+    examples(
+        parser,
+        "keepalive-ctl takeover --dry-run",
+        "keepalive-ctl takeover",
+        "keepalive-ctl takeover -- --state-directory=/var/lib/lb",
+    )
 
 
 def run(args: argparse.Namespace) -> int:
     old, new = (KEEPALIVE_PY, KEEPALIVED_PROGRAM) if args.back else (KEEPALIVED_PROGRAM, KEEPALIVE_PY)
-    replace(find_running(old), new, args.options)
-    print(f"{new.name} (pid {find_running(new).pid}) has taken over")
+    replace(find_running(old), new, args.options, is_dry_run=args.dry_run, is_forced=args.force)
+    print(
+        "Nothing was changed" if args.dry_run else f"{new.name} (pid {find_running(new).pid}) has taken over"
+    )
     return 0
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -34,7 +35,7 @@ START_TIMEOUT: Final = 120.0  # s
 POLL_INTERVAL: Final = 0.05  # s
 SYSTEMD_RUNS: Final = Path("/run/systemd/system")  # sd_booted(3)
 PID_FILES: Final = ("/run", "/run/keepalived")
-ASIDE: Final = ".takeover"  # appended to pid files of a stopped program
+ASIDE: Final = ".takeover"  # appended to the pid files and the unit file of the old program
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +61,11 @@ class Program:
         ]
 
 
+# As in packaging/keepalived.c, the first argument is the name under which it runs.
+UNDER_A_NAME: Final = "import sys; del sys.argv[0]; from keepalive_py.__main__ import run; run()"
 # -P: not from the working directory of keepalived, in which it is started.
 KEEPALIVE_PY: Final = Program(
-    OURS, (sys.executable, "-P", "-m", "keepalive_py"), (*command_line.FLAGS, *command_line.OWN_FLAGS)
+    OURS, (sys.executable, "-P", "-c", UNDER_A_NAME), (*command_line.FLAGS, *command_line.OWN_FLAGS)
 )
 # Debian builds keepalived without log files.
 KEEPALIVED_PROGRAM: Final = Program(
@@ -91,20 +94,40 @@ class Running:
             *(pid for pid in children(self.pid) if any(is_running(pid, each) for each in paths)),
         ]
 
+    def environment(self) -> dict[str, str]:
+        words = os.fsdecode(Path(f"/proc/{self.pid}/environ").read_bytes()).split("\0")
+        return {name: value for name, _, value in (word.partition("=") for word in words) if name}
+
+    def started_as(self) -> str:
+        """Return the first word of keepalived's command line, for those who search for it."""
+        first = os.fsdecode(Path(f"/proc/{self.pid}/cmdline").read_bytes()).partition("\0")[0]
+        return first if os.path.basename(first) == KEEPALIVED else KEEPALIVED
+
+    def readers_of(self, fifos: Collection[str]) -> list[int]:
+        """Return the scripts of these FIFOs with their subshells, but not the services that they started."""
+        own, readers = self.processes(), []
+        for path in Path("/proc").glob("[0-9]*") if fifos else ():
+            with contextlib.suppress(OSError):  # the process has ended
+                pid = int(path.name)
+                if pid in own or not (path / "ns/mnt").samefile(f"/proc/{self.pid}/ns/mnt"):
+                    continue
+                names = os.fsdecode((path / "cmdline").read_bytes()).split("\0")[-2:-1]
+                if parent_of(pid) in own and not any(name in fifos for name in names):
+                    names = list(map(os.readlink, (path / "fd").iterdir()))
+                is_in_group = (path / "cgroup").read_bytes() == Path(f"/proc/{self.pid}/cgroup").read_bytes()
+                if is_in_group and any(name in fifos for name in names):
+                    readers.append(pid)
+        return readers
+
     def stop(self) -> None:
         """Stop the main process first: it would start a missing child again."""
-        for pid in self.processes():
-            os.kill(pid, signal.SIGSTOP)
-
-    def resume(self) -> None:
-        for pid in reversed(self.processes()):
-            os.kill(pid, signal.SIGCONT)
+        send(self.processes(), signal.SIGSTOP)
 
     def kill(self) -> None:
         """End the children first: they get SIGTERM when the main process ends, and would clean up."""
-        for pid in reversed(self.processes()):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        pids = [] if has_ended(self.pid) else self.processes()
+        send(reversed(pids), signal.SIGKILL)
+        wait_until(lambda: all(map(has_ended, pids)), f"the end of {self.program.name}")
 
     def pid_files(self) -> Iterator[Path]:
         pids = {str(pid) for pid in self.processes()}
@@ -131,7 +154,7 @@ def find_running(program: Program) -> Running:
         names = [os.path.basename(word) for word in words]
         words = words[next(names.index(name) for name in (OURS, "keepalive_py") if name in names) + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
-    return Running(program, pid, words, directory if os.path.isdir(directory) else "/", unit_of(pid))
+    return Running(program, pid, words, directory if os.path.isdir(directory) else "/", own_unit_of(pid))
 
 
 def find_pids(program: Program) -> list[int]:
@@ -168,8 +191,18 @@ def unit_of(pid: int) -> str:
     """Return the systemd service of a process, or ""."""
     if not uses_systemd():
         return ""
-    name = Path(f"/proc/{pid}/cgroup").read_text().strip().rpartition("/")[2]
-    return name if name.endswith(".service") else ""
+    groups = Path(f"/proc/{pid}/cgroup").read_text()
+    named = re.search(r"(?m)^\d+:(?:name=systemd)?:.*/([^/\n]+\.service)$", groups)
+    return named[1] if named else ""
+
+
+def own_unit_of(pid: int) -> str:
+    """Return "" if the daemon only lives in the unit of what has started it, such as cron or rc.local."""
+    unit = unit_of(pid)
+    if not unit or "keepalive" in unit:
+        return unit
+    is_main = output_of("systemctl", "show", "--property=MainPID", unit).strip() == f"MainPID={pid}"
+    return unit if is_main and unit != "rc-local.service" else ""
 
 
 def uses_systemd() -> bool:
@@ -196,7 +229,32 @@ def run(*command: str, directory: str = "/") -> None:
     """Run a command. Raises KeepaliveError with its error output."""
     done = subprocess.run(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, cwd=directory)
     if done.returncode:
+        shown = " ".join(command).removeprefix(f"{' '.join(KEEPALIVE_PY.command)} ")
+        raise KeepaliveError(f"{shown}: status {done.returncode}\n{done.stderr.strip()}")
+
+
+def output_of(*command: str) -> str:
+    """Raises KeepaliveError."""
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
+    if done.returncode:
         raise KeepaliveError(f"{' '.join(command)}: status {done.returncode}\n{done.stderr.strip()}")
+    return done.stdout
+
+
+def send(pids: Iterable[int], number: signal.Signals) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def has_ended(pid: int) -> bool:
+    """A zombie has no program any more."""
+    return not os.path.exists(f"/proc/{pid}/exe")
+
+
+def step(text: str) -> None:
+    with contextlib.suppress(OSError):  # the terminal was closed
+        print(text, flush=True)
 
 
 def wait_until(condition: Callable[[], bool], what: str, seconds: float = START_TIMEOUT) -> None:

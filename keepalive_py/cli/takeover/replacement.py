@@ -3,136 +3,108 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
-import subprocess
-import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final
 
-from keepalive_py.cli import options as command_line
 from keepalive_py.cli.client import Client, NotAnswered
-from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.cli.takeover.baseline import FORCE_HINT
+from keepalive_py.cli.takeover.preparation import Preparation
 from keepalive_py.cli.takeover.programs import (
     ASIDE,
     KEEPALIVE_PY,
-    KEEPALIVED_PROGRAM,
     Program,
     Running,
-    find_pids,
     find_running,
+    has_ended,
     run,
-    uses_systemd,
+    send,
+    step,
     wait_until,
 )
 from keepalive_py.cli.takeover.vrrp_bridge import VrrpBridge
-from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.takeover import announced_takeover
-from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.paths import paths
-from keepalive_py.daemon.reload.loading import load
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.system.atomic_write import write_atomic
-from keepalive_py.wire import vrrp
 
 __all__ = ["replace"]
 
-# systemd must neither start the old program again, nor call the unit failed because it was killed.
-DROP_IN: Final = "[Service]\nRestart=no\nSuccessExitStatus=SIGKILL\n"
-# Exit statuses of `keepalived -t`: no errors, or only scripts without script security. With 5 it would start
-# too, but ignore the keywords that it does not know.
-KEEPALIVED_USABLE: Final = (0, 6)
-IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")  # codes of diagnostics
-RUNTIME_UNITS: Final = Path("/run/systemd/system")
 
-
-def replace(old: Running, new: Program, extra: Sequence[str]) -> None:
+def replace(
+    old: Running, new: Program, extra: Sequence[str], *, is_dry_run: bool = False, is_forced: bool = False
+) -> None:
     """Let `new` continue with the table, the configuration and the virtual addresses of `old`.
 
-    `extra` are more options for `new`, without systemd. Raises KeepaliveError and OSError, after everything
-    was undone."""
-    if pids := find_pids(new):
-        raise KeepaliveError(f"{new.name} (pid {pids[0]}) runs beside {old.program.name}: stop it first")
-    arguments = [*new.arguments(old.words), *extra]
+    `extra` are more options for `new`. Raises KeepaliveError and OSError, after everything was undone."""
     step("Checking the configuration")
-    os.chdir(old.directory)
-    options = command_line.parse(arguments).options
-    config = check_config(new, arguments, options)
-    if speaks_vrrp() and not config.vrrp_instances:
-        raise KeepaliveError(f"{old.program.name} runs VRRP, and {new.name} would not with these options")
-    bridge = VrrpBridge(config.vrrp_instances.values())
+    plan = Preparation(old, new, extra)
+    for line in plan.differences():
+        step(f"  {line}")
+    if plan.baseline and (lost := plan.baseline.lost()) and not is_forced:
+        raise KeepaliveError(f"{new.name} would lack {', '.join(lost)}; {FORCE_HINT}")
+    bridge = VrrpBridge(plan.config.vrrp_instances.values())
     if bridge.masters:
         step(f"Learning the advertisements of {', '.join(bridge.masters.values())}")
         bridge.learn()
-    with (
-        announced_takeover(),
-        uninterrupted(),
-        restart_prevented(old),
-        bridge,
-        contextlib.ExitStack() as undo,
-    ):
-        step(f"Stopping {old.program.name} (pid {old.pid}), which keeps services and addresses")
-        undo.callback(old.resume)
-        undo.callback(step, f"Undoing: {old.program.name} continues")
-        old.stop()
-        bridge.discard_received()
-        files = move_pid_files(old, undo)
-        step(f"Starting {new.name}")
-        undo.callback(kill_if_running, new)
-        start(new, arguments, old, lambda: is_ready(new, config, options))
-        if bridge.masters:
-            step("Waiting until it is master of the virtual addresses")
-            bridge.wait_replaced()
-        undo.pop_all()
+    if is_dry_run:
+        return
+    with announced_takeover(), uninterrupted(), plan.units.held() if plan.units else contextlib.nullcontext():
+        with bridge, contextlib.ExitStack() as undo:
+            readers = plan.fifo_readers()
+            files = pause_old(plan, readers, bridge, undo)
+            try:
+                try_new(plan, bridge, undo, is_forced=is_forced)
+            finally:
+                for number in (signal.SIGINT, signal.SIGTERM):  # both ways must reach their end
+                    signal.signal(number, lambda *_: None)
+            undo.pop_all()
         step(f"Ending {old.program.name}")
         old.kill()
+        send(readers, signal.SIGKILL)
         for file in files:
             file.unlink(missing_ok=True)
-        if old.unit:
-            run("systemctl", "--no-reload", "disable", old.unit)
-            run("systemctl", "--no-reload", "enable", new.unit)
+        if plan.units:
+            try:
+                plan.units.finish()
+            except (KeepaliveError, OSError) as error:
+                raise KeepaliveError(f"{new.name} has taken over, but check both units: {error}") from None
 
 
-def check_config(new: Program, arguments: Sequence[str], options: Options) -> Config:
-    """Return the configuration. Raises KeepaliveError if the program cannot run it."""
-    loaded = load(options)
-    if loaded.config is None or loaded.lacks_a_file:
-        print_diagnostics(loaded.diagnostics, sys.stderr)
-        raise KeepaliveError("the configuration cannot be used")
-    for line in dict.fromkeys(each.summary for each in loaded.diagnostics if each.code in IGNORED_LINES):
-        step(f"Warning: {line}")
-    if new is KEEPALIVED_PROGRAM:
-        if (
-            "Keepalive_py"
-            in subprocess.run([*new.command, "--version"], capture_output=True, text=True).stderr
-        ):
-            raise KeepaliveError("`keepalived` is a link to keepalive-py: install keepalived first")
-        servers = (rs for vs in loaded.config.virtual_servers for rs in vs.real_servers)
-        if any(check.alpha for rs in servers for check in rs.checks):
-            step("Warning: keepalived takes servers with `alpha` out until their first check has passed")
-        if loaded.config.global_defs.lvs_flush:
-            raise KeepaliveError(
-                "`lvs_flush` would empty the table at the start of keepalived: remove it first"
-            )
-        done = subprocess.run([*new.command, *arguments, "--config-test"], capture_output=True, text=True)
-        if done.returncode not in KEEPALIVED_USABLE:
-            raise KeepaliveError(f"keepalived has errors in its configuration:\n{done.stderr.strip()}")
-    return loaded.config
+def pause_old(
+    plan: Preparation, readers: list[int], bridge: VrrpBridge, undo: contextlib.ExitStack
+) -> list[Path]:
+    """Return its pid files."""
+    old = plan.old
+    undo.callback(restart_if_ended, old)
+    if plan.units:
+        plan.units.prepare(undo)
+    step(f"Stopping {old.program.name} (pid {old.pid}), which keeps services and addresses")
+    undo.callback(bridge.wait_recovered)
+    undo.callback(send, [*readers, *reversed(old.processes())], signal.SIGCONT)
+    undo.callback(step, f"Undoing: {old.program.name} continues")
+    old.stop()
+    send(readers, signal.SIGSTOP)
+    bridge.discard_received()
+    undo.callback(bridge.restore_addresses)
+    if plan.baseline:
+        plan.baseline.read_table()
+        undo.callback(plan.baseline.restore)
+    return move_pid_files(old, undo)
 
 
-def speaks_vrrp() -> bool:
-    """Return whether a process in this network namespace has a raw socket for VRRP."""
-    suffix = f":{vrrp.PROTOCOL_VRRP:04X}"
-    lines = [
-        line.split() for name in ("raw", "raw6") for line in Path("/proc/net", name).read_text().splitlines()
-    ]
-    return any(fields[1].endswith(suffix) for fields in lines)
-
-
-def step(text: str) -> None:
-    with contextlib.suppress(OSError):  # the terminal was closed
-        print(text, flush=True)
+def try_new(plan: Preparation, bridge: VrrpBridge, undo: contextlib.ExitStack, *, is_forced: bool) -> None:
+    step(f"Starting {plan.new.name}")
+    undo.callback(kill_new, plan, plan.fifo_readers())
+    if plan.units:
+        run("systemctl", "start", plan.units.new)
+    else:
+        run(*plan.command, directory=plan.old.directory)
+    wait_until(lambda: is_ready(plan), f"the start of {plan.new.name}")
+    if bridge.masters:
+        step("Waiting until it is master of the virtual addresses")
+        bridge.wait_replaced()
+    if plan.baseline and not is_forced:
+        step("Comparing addresses, table and trackers")
+        plan.baseline.compare(find_running(plan.new), plan.control)
 
 
 @contextlib.contextmanager
@@ -155,26 +127,6 @@ def uninterrupted() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-@contextlib.contextmanager
-def restart_prevented(old: Running) -> Iterator[None]:
-    """Change the unit of the old program, if it has one, until the end of the context."""
-    if not old.unit:
-        yield
-        return
-    file = RUNTIME_UNITS / f"{old.unit}.d" / "takeover.conf"
-    file.parent.mkdir(parents=True, exist_ok=True)
-    write_atomic(str(file), DROP_IN.encode(), mode=0o644)
-    run("systemctl", "daemon-reload")
-    try:
-        yield
-        wait_until(lambda: not Path(f"/proc/{old.pid}").exists(), f"the end of {old.program.name}")
-    finally:
-        file.unlink()
-        with contextlib.suppress(OSError):  # another program has files in it
-            file.parent.rmdir()
-        run("systemctl", "daemon-reload")
-
-
 def move_pid_files(old: Running, undo: contextlib.ExitStack) -> list[Path]:
     """Rename the pid files, with which the new program would take the old one for running. Returns the new
     paths."""
@@ -187,30 +139,30 @@ def move_pid_files(old: Running, undo: contextlib.ExitStack) -> list[Path]:
     return moved
 
 
-def start(new: Program, arguments: Sequence[str], old: Running, is_ready: Callable[[], bool]) -> None:
-    if old.unit:
-        run("systemctl", "start", new.unit)
-    else:
-        run(*new.command, *arguments, directory=old.directory)
-    wait_until(is_ready, f"the start of {new.name}")
-
-
-def is_ready(program: Program, config: Config, options: Options) -> bool:
-    """Return whether the program runs; ours has also compared the IPVS table."""
+def is_ready(plan: Preparation) -> bool:
+    """Return whether the new program runs; ours has also compared the IPVS table."""
     try:
-        find_running(program)
-        control = paths(options, config.global_defs).control
-        if program is not KEEPALIVE_PY or uses_systemd() or control is None:
+        find_running(plan.new)
+        if plan.new is not KEEPALIVE_PY or plan.units or plan.control is None:
             return True
-        return bool(Client(control).get("/v1/status")["table"]["in_sync"])
+        return bool(Client(plan.control).get("/v1/status")["table"]["in_sync"])
     except (KeepaliveError, NotAnswered, OSError):
         return False
 
 
-def kill_if_running(program: Program) -> None:
-    """End a program that did not start completely, without a clean-up of the table."""
+def kill_new(plan: Preparation, old_readers: list[int]) -> None:
+    """End a program that has not taken over, without a clean-up of the table."""
     with contextlib.suppress(KeepaliveError, OSError):
-        find_running(program).kill()
-    if uses_systemd():
-        with contextlib.suppress(KeepaliveError):
-            run("systemctl", "stop", program.unit)
+        new = find_running(plan.new)
+        readers = set(plan.fifo_readers(new)).difference(old_readers)
+        new.stop()
+        new.kill()
+        send(readers, signal.SIGKILL)
+    if plan.units:
+        plan.units.stop_new()
+
+
+def restart_if_ended(old: Running) -> None:
+    """Systemd's watchdog ends a daemon that is stopped for long."""
+    if old.unit and has_ended(old.pid):
+        run("systemctl", "restart", old.unit)

@@ -23,9 +23,10 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from keepalive_py.cli.takeover.programs import wait_until
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.errors import KeepaliveError, WireError
-from keepalive_py.kernel.codecs.rtnetlink import AddressChange, Mark
+from keepalive_py.kernel.codecs.rtnetlink import AddressChange, AddressOptions, Mark
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.vrrp.handover import offer_master
@@ -84,14 +85,18 @@ class VrrpBridge:
         self.masters: dict[Key, str] = {}
         self._intervals: list[float] = [0.0]
         self._addresses: list[Address] = []
+        self._configured: set[Address] = set()
         for instance in instances:
             addresses = [each.address for each in (*instance.virtual_addresses, *instance.excluded_addresses)]
+            self._configured.update(addresses)
             present = [address for address in addresses if places.get(address, set()) - {LOOPBACK}]
             if present:
                 version = instance.virtual_addresses[0].address.version
                 self.masters[instance.interface, version, instance.virtual_router_id] = instance.name
                 self._intervals.append(instance.advert_interval)
                 self._addresses += [each for each in present if LOOPBACK not in places[each]]
+        self._placed = self._find_placed()
+        self._was_disturbed = False
         self._repetitions: dict[Key, Repetition] = {}
         self._offers: list[socket.socket] = []
         self._lock = threading.Lock()
@@ -127,6 +132,33 @@ class VrrpBridge:
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
             raise KeepaliveError(f"the new program did not become master of {names}")
+        wanted = {each.address for each in self._placed}
+        wait_until(
+            lambda: wanted <= {each.address for each in self._find_placed()},
+            "the virtual addresses",
+            5 * MARGIN,
+        )
+
+    def restore_addresses(self) -> None:
+        """Put the addresses back as the old program has left them."""
+        placed = self._find_placed()
+        missing = self._placed - placed
+        self._was_disturbed = bool(missing)
+        self._kernel.change_addresses(
+            [*(placed - self._placed), *(each._replace(mark=Mark(0)) for each in missing)]
+        )
+
+    def wait_recovered(self) -> None:
+        """Keep the addresses on loopback during an election: keepalived begins one if an address was gone."""
+        if self._was_disturbed:
+            time.sleep(4 * max(self._intervals) + MARGIN)
+
+    def _find_placed(self) -> set[AddressChange]:
+        return {
+            AddressChange(each.address, each.ifindex, None, AddressOptions(length=each.length))
+            for each in self._kernel.addresses()
+            if each.address in self._configured and each.ifindex != self._loopback
+        }
 
     def __exit__(self, *_error: object) -> None:
         self._is_closed.set()

@@ -47,6 +47,9 @@ class AllTrackers:
         )
         self._loop = loop
         self._files: Watch | None = None  # from the first tracked file on
+        # While `keepalive-ctl takeover` can still go back, a script that fails only here moves no address.
+        self.is_on_trial: Callable[[], bool] = lambda: False
+        self.withheld: dict[TrackedObject, int] = {}
 
     def connect(self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]]) -> None:
         """Get the results of the load balancer. A configuration with BFD or virtual servers comes later."""
@@ -64,6 +67,7 @@ class AllTrackers:
         names, before = names_of(settings), inherited or {}
         known = {**before, **self.values}
         self.values = {key: value for key, value in known.items() if key in names and value is not None}
+        self.withheld = {key: value for key, value in self.withheld.items() if key in names}
         self._scripts.configure(_select(config.vrrp_scripts, names, "script"), _of_kind(before, "script"))
         self._processes.configure(
             _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
@@ -126,6 +130,8 @@ class AllTrackers:
         """Look for first results that caused no event."""
         if self._unchecked:
             self.evaluate_services()
+        for (kind, name), value in list(self.withheld.items()):
+            self._set(kind, name, value)
 
     def close(self) -> None:
         self._scripts.configure({})
@@ -139,7 +145,10 @@ class AllTrackers:
 
     def _set(self, kind: str, name: str, value: int) -> None:
         key = kind, name
-        if self.values.get(key) != value:
+        self.withheld.pop(key, None)
+        if kind == "script" and not value and key not in self.values and self.is_on_trial():
+            self.withheld[key] = value
+        elif self.values.get(key) != value:
             self.values[key] = value
             self._on_values([(key, value)])
 

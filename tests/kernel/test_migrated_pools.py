@@ -1,0 +1,11 @@
+"""Pairs with virtual servers from guides, migrated under systemd."""
+
+import pytest
+from lab.migrations.setups import SETUPS
+from lab.migrations.steps import live
+
+
+@pytest.mark.parametrize("run", ["migrated", "control"])
+@pytest.mark.parametrize("kind", [each for each in SETUPS if each.needs_ipvs])
+def test_a_pair_fails_over_restarts_and_goes_back(kind, run, tmp_path):
+    live(kind, tmp_path, migrates=run == "migrated")

@@ -1,0 +1,1 @@
+"""Pairs as public guides build them with keepalived, and their migration. See docs/development.md."""
