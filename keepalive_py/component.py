@@ -32,7 +32,12 @@ class Component:
     name: ClassVar[str]
 
     async def reload_obstacle(self, config: Config) -> str:
-        """Return why a reload to `config` must be refused, or "". Change nothing."""
+        """Return why a reload to `config` must be refused even if it is confirmed, or "". Change nothing."""
+        return ""
+
+    async def reload_loss(self, config: Config) -> str:
+        """Return a new part of `config` that this host would leave out, or "". A start would run without it,
+        so an operator can confirm the reload. Change nothing."""
         return ""
 
     async def prepare(self, config: Config) -> None:

@@ -29,7 +29,12 @@ class PingCheck(NetworkCheckConfig):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         if "fwmark" in draft.written:
-            draft.warn("ignored-keyword", "PING_CHECK does not use fwmark, as in keepalived", field="fwmark")
+            draft.warn(
+                "ignored-keyword",
+                "PING_CHECK does not use fwmark, as in keepalived",
+                field="fwmark",
+                may_recur=True,
+            )
 
     def sharing_key(self) -> tuple[object, ...]:
         return (self.KIND, self.target.address, self.bindto, self.bind_if, self.connect_timeout)

@@ -39,7 +39,9 @@ class RedisCheck(NetworkCheckConfig):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         if draft.values["username"] and draft.values["password"] is None:
-            draft.warn("no-password", "username without password: REDIS_CHECK does not authenticate")
+            draft.warn(
+                "no-password", "username without password: REDIS_CHECK does not authenticate", may_recur=True
+            )
 
     def sharing_key(self) -> tuple[object, ...]:
         return (*NetworkCheckConfig.identity(self), self.username, self.password)

@@ -13,7 +13,14 @@ from keepalive_py import dataclasses
 from keepalive_py.checkers.operations import Checker, Operation, Probe, ProbeFailed, Receive, Send, connection
 from keepalive_py.config.blocks.check import TIMEOUT, CheckConfig, NetworkCheckConfig
 from keepalive_py.config.schema.declarations import OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import UINT32, Block, Integer, Interface, IpAddress, Word
+from keepalive_py.config.schema.value_types import (
+    UINT32,
+    Block,
+    HostInterface,
+    Integer,
+    IpAddress,
+    Word,
+)
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.health.checker_state import RETRYING_WHILE_DOWN, CheckBehaviour
@@ -40,7 +47,7 @@ class SmtpHost:
     bind_port: int | None = keyword(
         "bind_port", Integer(1, 65535, lenient=True), default=None, doc="Source port."
     )
-    bind_if: str | None = keyword("bind_if", Interface(), default=None, doc="Interface to check through.")
+    bind_if: str | None = keyword("bind_if", HostInterface(), default=None, doc="Interface to check through.")
     connect_timeout: float | None = keyword(
         "connect_timeout", TIMEOUT, default=None, unit="s", doc="Time for connecting and each answer."
     )

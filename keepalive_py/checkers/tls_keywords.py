@@ -7,7 +7,7 @@ from typing import ClassVar
 from keepalive_py.checkers.operations import StartTls
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import Switch, Text
+from keepalive_py.config.schema.value_types import HostFile, Switch, Text
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["TlsCheckConfig"]
@@ -23,7 +23,7 @@ class TlsCheckConfig(NetworkCheckConfig):
         doc="Require TLS 1.2 and a valid certificate for sni_name, else for the address.",
     )  # fmt: skip
     tls_ca: str | None = keyword(
-        "tls_ca", Text(), default=None, on_missing=OnMissingValue.ERROR,
+        "tls_ca", HostFile(), default=None, on_missing=OnMissingValue.ERROR,
         doc="File with the CA certificates for tls_verify; by default as for SSL_GET.",
     )  # fmt: skip
     sni_name: str | None = keyword(
@@ -34,7 +34,7 @@ class TlsCheckConfig(NetworkCheckConfig):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         if draft.values["tls_ca"] is not None and not draft.values["tls_verify"]:
-            draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca")
+            draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca", may_recur=True)
 
     @property
     def requires_tls(self) -> bool:

@@ -44,6 +44,7 @@ FILES = (
     "token",
     "daemon.overrides",
     "config.check",
+    "config.validate",
     "config.fmt",
     "config.versions",
     "config.template",

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem
-from keepalive_py.sources import template as templates
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.rendered import BUNDLED
 
-BUNDLED_TEMPLATES: Final = Path(templates.__file__).parent / "templates"
+BUNDLED_TEMPLATES: Final = Path(BUNDLED)
 
 
 def read_input(file: str) -> str:
@@ -49,9 +49,3 @@ def is_pipe(file: str) -> bool:
         return stat.S_ISFIFO(os.stat(file).st_mode)
     except (OSError, ValueError):
         return False
-
-
-def find_template(name: str) -> str:
-    """Return the path of a file, or of a bundled template with this name."""
-    bundled = BUNDLED_TEMPLATES / name
-    return str(bundled) if not os.path.exists(name) and "/" not in name and bundled.exists() else name

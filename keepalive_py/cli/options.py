@@ -78,6 +78,15 @@ def store_text(name: str, default: str | None = None) -> Effect:
     return effect
 
 
+def store_template(name: str) -> Effect:
+    def effect(values: Values, argument: str | None) -> None:
+        from keepalive_py.sources.rendered import find_template  # other starts fork before they load it
+
+        values[name] = argument and find_template(argument)
+
+    return effect
+
+
 def store_choice(name: str, *choices: str) -> Effect:
     def effect(values: Values, argument: str | None) -> None:
         if argument not in choices:
@@ -212,9 +221,9 @@ OWN_FLAGS: tuple[Flag, ...] = (
     Flag("", "dry-run", "", "print the changes to the table and exit", store("dry_run", True)),
     Flag("", "extra-file", "FILE", "also read keywords of keepalive-py from FILE", store_text("extra_file")),
     Flag("", "template", "FILE", "create the configuration from this Jinja2 template",
-         store_text("template")),
+         store_template("template")),
     Flag("", "values", "FILE", "read the values for --template from FILE, in YAML or JSON",
-         store_text("values")),
+         store_template("values")),
     Flag("", "watch", "", "reload when a configuration file changes", store("watch", True)),
     Flag("", "strict", "", "refuse a configuration with any error", store("strict", True)),
     Flag("", "max-removals", "PERCENT",

@@ -66,13 +66,15 @@ class FileSwitch:
         return await self._reload() or await self._find_lost_quorum(before, settle_time)
 
     async def undo(self, path: str, previous: bytes | None, generation: int) -> None:
-        """Go back to the `previous` content. If it is unknown, the `generation` runs again while the file
-        keeps the new text. Raises OSError."""
+        """Go back to the `previous` content. If it is unknown, or a reload refuses it because the trial has
+        mended a loss, the `generation` runs again. Raises OSError."""
         if previous is not None:
             await asyncio.to_thread(replace_content, path, previous)
             if await self._reload() and self._configuration.reload_state().needs_confirmation:
                 await self._reload(confirm=True)  # it removes only what the trial has added
-        elif generation and generation != self.generation():
+            if not self._configuration.reload_state().refusal:
+                return
+        if generation and generation != self.generation():
             await self._configuration.rollback(generation)
 
     async def _reload(self, *, confirm: bool = False) -> str:

@@ -28,6 +28,7 @@ from keepalive_py.config.language.parser import Parser
 from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
 from keepalive_py.config.model import Config
 from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
+from keepalive_py.config.preprocess.preprocess_diagnostics import include_unreadable
 from keepalive_py.config.repeated_servers import RepeatedServer, RepeatedServers, ServerCopies
 from keepalive_py.config.schema.declarations import (
     EXTENSION,
@@ -40,6 +41,7 @@ from keepalive_py.config.schema.declarations import (
 from keepalive_py.config.schema.registry import Language
 from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
 from keepalive_py.config.table_size import check_table_size
+from keepalive_py.config.twins import with_joint_checks
 from keepalive_py.config.vrrp_consistency import check_vrrp
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Endpoint, parse_address
@@ -127,8 +129,11 @@ def _load(
     reading = _Reading(source, options, language(registry), top, known, repeats=written is None)
     files = reading.read(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
-    if files and (extra_file or not isinstance(source.read(side), SourceProblem)):
+    content = source.read(side) if files else None
+    if isinstance(content, bytes) or (extra_file and content not in (None, SourceProblem.NULL)):
         files += reading.read_side(side)
+    elif content and content not in (SourceProblem.MISSING, SourceProblem.NULL):
+        diagnostics.add(include_unreadable(side, content, None, False))
     if written is not None:
         for draft in top.values.get("virtual_servers", ()):
             written.note(draft)
@@ -347,8 +352,9 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
         server = reading.build(drafts.pop(), context)
         if server is not None:
             servers.append(server)
-    values["virtual_servers"] = servers
+    values["virtual_servers"] = with_joint_checks(servers)
     values["global_defs"] = global_defs
+    values["empty_services"] = context.empty_services
     values["files"] = files
     values["extensions"] = {
         name.removeprefix(EXTENSION): tuple(blocks)
@@ -414,7 +420,12 @@ def _check_sync_groups(top: Draft, config: Config) -> None:
         if unknown or len(group.members) == 1:
             top.diagnostics.add(
                 Diagnostic(
-                    Severity.WARNING, "sync-group", summary, subject=group.where, exit_class=ExitClass.GENERAL
+                    Severity.WARNING,
+                    "sync-group",
+                    summary,
+                    subject=group.where,
+                    exit_class=ExitClass.GENERAL,
+                    loses=bool(unknown),
                 )
             )
 

@@ -154,6 +154,8 @@ class Config:
     garp_groups: tuple[GarpGroup, ...] = ()
     link_delays: tuple[LinkDelay, ...] = ()
     extensions: Mapping[str, tuple[object, ...]] = field(default_factory=dict)
+    # The heads of the virtual servers that are left out because they have no real server.
+    empty_services: tuple[VirtualServer, ...] = field(default=(), compare=False, repr=False)
     files: tuple[str, ...] = field(default=(), compare=False)
 
     def has_python_checks(self) -> bool:

@@ -40,7 +40,7 @@ def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
 
 
 def check_vrrp(config: Config) -> Iterator[Diagnostic]:
-    """Yield a warning for each keyword without effect."""
+    """Yield a warning for each keyword without effect. One that another line overrules is no loss."""
     vmacs: dict[str, str] = {}
     for instance in config.vrrp_instances.values():
         texts = [*_preemption(instance), *_packets(instance, config.global_defs), *_interfaces(instance)]
@@ -49,12 +49,15 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        for text in (*texts, *ignored_weights(instance, config), *unknown_services(instance, config)):
-            yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where)
+        found = [(text, False) for text in texts] + list(ignored_weights(instance, config))
+        found += [(text, True) for text in _beyond_version(instance, config.global_defs)]
+        for text, loses in (*found, *unknown_services(instance, config)):
+            yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where, loses)
     yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
-        for text in (*cleared_weights(group, config), *unknown_services(group, config)):
-            yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where)
+        found = [(text, True) for text in cleared_weights(group, config)]
+        for text, loses in (*found, *unknown_services(group, config)):
+            yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where, loses)
     interfaces = Counter(name for each in config.garp_groups for name in each.interfaces)
     for name, count in interfaces.items():
         if count > 1:
@@ -83,8 +86,10 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
             )
 
 
-def _warning(text: str, where: Span | None) -> Diagnostic:
-    return Diagnostic(Severity.WARNING, "vrrp-consistency", text, subject=where, exit_class=ExitClass.GENERAL)
+def _warning(text: str, where: Span | None, loses: bool = True) -> Diagnostic:
+    return Diagnostic(
+        Severity.WARNING, "vrrp-consistency", text, subject=where, exit_class=ExitClass.GENERAL, loses=loses
+    )
 
 
 def _preemption(instance: VrrpInstance) -> Iterator[str]:
@@ -99,7 +104,7 @@ def _preemption(instance: VrrpInstance) -> Iterator[str]:
         yield "preempt_delay has no effect with nopreempt"
 
 
-def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
+def _beyond_version(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     version, interval = version_of(instance, defs), instance.advert_interval
     if version == 3 and instance.authentication is not None:
         yield "version 3 has no authentication: use auth_hmac"
@@ -107,6 +112,10 @@ def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
         yield "advert_int is rounded to whole seconds: use version 3"
     if version == 3 and (interval > MAX_INTERVAL or interval != round(interval, 2)):
         yield f"advert_int is rounded to 0.01 s, and {MAX_INTERVAL} s is the maximum"
+
+
+def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
+    version = version_of(instance, defs)
     is_signed = instance.hmac is not None and instance.hmac.mode != "receive-only"
     is_ah = version == 2 and instance.authentication is not None and instance.authentication.type == "AH"
     capacity = advert_capacity(instance.family, version, MTU, 28 * is_signed + 24 * is_ah)

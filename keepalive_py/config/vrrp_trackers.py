@@ -43,15 +43,15 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
     return list(found.values())
 
 
-def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[str]:
-    """Yield what happens to each weight that does not count as it is written."""
+def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[tuple[str, bool]]:
+    """Yield what happens to each weight that does not count, and whether its tracker is lost."""
     group = next((each for each in config.vrrp_groups.values() if instance.name in each.members), None)
     reason = _restriction(instance, group)
     for tracker in _written(instance, config) if reason else ():
         used = _restricted(tracker)
         if used != tracker:
             effect = "is ignored, because it has a weight" if used is None else "counts as with weight 0"
-            yield f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}"
+            yield f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}", used is None
 
 
 def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
@@ -67,12 +67,15 @@ def tracked_name(vs: VirtualServer) -> str:
     return f"fwmark:{vs.fwmark}" if vs.endpoint is None else str(vs.endpoint)
 
 
-def unknown_services(block: StateKeywords, config: Config) -> Iterator[str]:
+def unknown_services(block: StateKeywords, config: Config) -> Iterator[tuple[str, bool]]:
+    """Yield each text, and whether it is a loss: the pool of a tracked service may be emptied."""
     for entry in block.track_service:
         if not _has_service(entry.name, config):
             close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
             hint = f"did you mean `{close}`?" if close else "define it, or remove the line"
-            yield f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}"
+            is_empty = entry.name in map(tracked_name, config.empty_services)
+            hint = "give it a real server, or `allow_empty`" if is_empty else hint
+            yield f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}", not is_empty
 
 
 def _has_service(name: str, config: Config) -> bool:

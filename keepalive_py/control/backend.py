@@ -105,7 +105,7 @@ class Configurations(Protocol):
     async def texts(self, number: int) -> Json | None:
         """Return a generation and its files; None if it is not saved."""
 
-    async def preview(self) -> Json:
+    async def preview(self, candidate: str = "") -> Json:
         """Return the changes that a reload would make."""
 
     async def apply(self, *, confirm: bool) -> Json:

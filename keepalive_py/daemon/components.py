@@ -62,6 +62,12 @@ class Components:
                 return why
         return ""
 
+    async def reload_loss(self, config: Config) -> str:
+        for component in self:
+            if why := await component.reload_loss(config):
+                return why
+        return ""
+
     async def prepare(self, config: Config) -> None:
         for component in self:
             await self._apply(component.name, "prepare", component.prepare, config)

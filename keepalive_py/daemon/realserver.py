@@ -12,9 +12,9 @@ from typing import Final
 
 from keepalive_py.client_address.agent import Agent
 from keepalive_py.client_address.component import ModuleKeeper, block_of
-from keepalive_py.config.language.new_diagnostics import new_losses
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.sources.watch import FileWatch
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import state_directory
@@ -94,8 +94,9 @@ class RealServer:
             self.watch.mark()
         ready = await asyncio.to_thread(load, self.options)
         log.log_diagnostics(ready.diagnostics)
-        if ready.config is None or new_losses(self.ready.diagnostics, ready.diagnostics):
-            log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
+        if why := judge(self.options, self.ready, ready).refusal:
+            text = f"Reload refused, the running configuration stays: {why}; correct that, or restart"
+            log.event(text, kind="reload_refused", is_error=True)
             return
         await self.configure(ready)
         await self.modules.wait_checked()

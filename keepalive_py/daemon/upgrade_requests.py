@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
 from keepalive_py.system.late_imports import ProgramReplaced
@@ -42,7 +43,8 @@ async def upgrade_obstacle(reloader: Reloader) -> str:
     """Return an error of the new program or of the present files, or ""."""
     why = ""
     with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
-        why = reloader.rejection_reason(await reloader.load())
+        verdict = judge(reloader.options, reloader.running.loaded, await reloader.load())
+        why = "" if verdict.pending else f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
     why = why or await upgrade.obstacle()
     for component in reloader.components:
         why = why or await component.prepare_upgrade()

@@ -14,6 +14,7 @@ from keepalive_py.config.model import (
     RealServer,
     VirtualServer,
 )
+from keepalive_py.config.twins import twin_key
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.decision import before_override
@@ -21,6 +22,7 @@ from keepalive_py.health.events import Event, ServerUp, ServerWithdrawn, Service
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.suspension import is_suspended
+from keepalive_py.health.twins import Twins, inherit
 from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
 from keepalive_py.net import Address
 
@@ -52,6 +54,7 @@ class StartContext:
     fresh: bool
     recall: Recall = nothing_recalled
     assign: Assign = no_overrides
+    twins: Twins | None = None
 
 
 def start(
@@ -97,7 +100,11 @@ def new_service(vs: VirtualServer, context: StartContext) -> ServiceState:
 
 def new_server(service: ServiceState, rs: RealServer, context: StartContext) -> ServerState:
     server = ServerState(service, rs, context.now)
-    server.put(new_checker(rs, check, context, up=not check.alpha) for check in rs.checks)
+    checkers = [new_checker(rs, check, context, up=not check.alpha) for check in rs.checks]
+    if context.twins:
+        for checker in checkers:
+            inherit(checker, context.twins.get((twin_key(service.vs), rs.endpoint), ()))
+    server.put(checkers)
     return server
 
 

@@ -46,6 +46,7 @@ from keepalive_py.health.membership import leave_pool, reapply_guards
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState, Tier
 from keepalive_py.health.suspension import is_suspended
+from keepalive_py.health.twins import Twins
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Address
 
@@ -59,13 +60,14 @@ def reload(
     present: AbstractSet[Address] = frozenset(),
     known: Known = nothing_known,
     assign: Assign = no_overrides,
+    twins: Twins | None = None,
 ) -> tuple[list[ServiceState], list[Event]]:
     """Return the state under `config`, in its order, and the events of the change.
 
     Kept virtual servers, real servers and checks are changed in place. Later verdicts of removed
-    checks are ignored. `present`, `known` and `assign` are as for `start`.
+    checks are ignored. `present`, `known` and `assign` are as for `start`; `twins` are from `find_twins`.
     """
-    context = StartContext(config, now, present, known, fresh=False, assign=assign)
+    context = StartContext(config, now, present, known, fresh=False, assign=assign, twins=twins)
     kept = paired(services, lambda service: identity(service.vs), map(identity, config.virtual_servers))
     successors = dict(zip(map(id, kept), config.virtual_servers, strict=True))
     events: list[Event] = []

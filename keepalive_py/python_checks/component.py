@@ -32,9 +32,10 @@ class PythonChecks(Component):
         return self._workers
 
     async def reload_obstacle(self, config: Config) -> str:
-        if not config.has_python_checks():
-            return ""
-        return late_imports.obstacle() or await (await self._load()).try_out(config)
+        return late_imports.obstacle() if config.has_python_checks() else ""
+
+    async def reload_loss(self, config: Config) -> str:
+        return await (await self._load()).try_out(config) if config.has_python_checks() else ""
 
     async def prepare(self, config: Config) -> None:
         if self._workers is not None or config.has_python_checks():

@@ -6,7 +6,7 @@ Snapshots of the same texts have the same digest.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -20,7 +20,8 @@ __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 @dataclass(frozen=True)
 class ConfigSnapshot:
     """`main` and `extra`: the first paths that were read; `texts` and `problems`: the result for each
-    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`."""
+    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`, and
+    `warnings` the arguments of a TemplateError for each mistake in them."""
 
     main: str
     extra: str | None = None
@@ -28,6 +29,7 @@ class ConfigSnapshot:
     problems: Mapping[str, SourceProblem] = field(default_factory=dict)
     matches: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     inputs: TemplateInputs | None = field(default=None, compare=False)
+    warnings: Sequence[Sequence[Any]] = field(default=(), compare=False)
 
     @cached_property
     def digest(self) -> str:
@@ -58,6 +60,7 @@ class ConfigSnapshot:
             "problems": {path: problem.name for path, problem in self.problems.items()},
             "matches": {pattern: list(paths) for pattern, paths in self.matches.items()},
             "inputs": self.inputs and self.inputs._asdict(),
+            "warnings": list(self.warnings),
         }
 
     @classmethod
@@ -70,6 +73,10 @@ class ConfigSnapshot:
             problems={path: SourceProblem[name] for path, name in value["problems"].items()},
             matches={pattern: tuple(map(str, paths)) for pattern, paths in value["matches"].items()},
             inputs=TemplateInputs(**inputs) if (inputs := value.get("inputs")) else None,
+            warnings=[
+                (str(text), str(file), *map(int, place[:2]))
+                for text, file, *place in value.get("warnings", ())
+            ],
         )
 
 

@@ -37,6 +37,8 @@ class FileSystem:
 
     def _read(self, path: bytes) -> bytes | SourceProblem:
         problem = _problem(os.stat(path).st_mode)
+        if problem is SourceProblem.NOT_REGULAR and os.path.realpath(path) == b"/dev/null":
+            return SourceProblem.NULL
         if problem:
             return problem
         try:

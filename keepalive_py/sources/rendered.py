@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from typing import Final
 
@@ -12,11 +13,12 @@ from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.registered import TemplateInputs
 
-__all__ = ["Rendered", "SourceLine", "TemplateError", "name_of"]
+__all__ = ["Rendered", "SourceLine", "TemplateError", "find_template", "name_of"]
 
 SourceLine = tuple[str, int]  # a file and a line of it
 
 
+BUNDLED: Final = os.path.join(os.path.dirname(__file__), "templates")
 SUFFIXES: Final = (".j2", ".jinja2", ".jinja")
 
 
@@ -36,7 +38,24 @@ class TemplateError(Exception):
         return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
 
     def warning(self) -> Diagnostic:
-        return replace(self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK)
+        """A key that resembles no known one is the operator's own, and further entries may have it."""
+        may_recur = "the keys are" in self.summary
+        return replace(
+            self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK, may_recur=may_recur
+        )
+
+
+def encode_mistake(mistake: Diagnostic) -> list[str | int]:
+    """Return the arguments of TemplateError."""
+    span = mistake.subject
+    return [mistake.summary, span.file, span.line, span.column] if span else [mistake.summary, ""]
+
+
+def find_template(name: str) -> str:
+    """Return the path of a file, or of a bundled template with this name. Call it once, for the command line:
+    a file that is lost later must not be replaced by an example."""
+    bundled = os.path.join(BUNDLED, name)
+    return bundled if not os.path.lexists(name) and "/" not in name and os.path.isfile(bundled) else name
 
 
 def name_of(template: str) -> str:

@@ -15,8 +15,10 @@ from typing import Any, Final
 import yaml
 
 from keepalive_py.config.language.characters import clean_text, misleading_characters
+from keepalive_py.config.language.diagnostics import MAX_OMITTED
+from keepalive_py.config.language.new_diagnostics import without_indexes
 from keepalive_py.sources.files import content_of
-from keepalive_py.sources.rendered import TemplateError
+from keepalive_py.sources.rendered import BUNDLED, TemplateError
 from keepalive_py.sources.values_schema import KeyPath, WrongValue, checked, keys_of
 
 __all__ = ["schema_of", "text_of", "values_of"]
@@ -24,9 +26,8 @@ __all__ = ["schema_of", "text_of", "values_of"]
 SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
 # Texts by path that are used in place of the files. Those of other files are added when they are read.
 TEXTS: Final[ContextVar[dict[str, str] | None]] = ContextVar("texts", default=None)
-MAX_WARNINGS: Final = 20
+MAX_WARNINGS: Final = 20  # and then one of each kind
 MAX_VALUES: Final = 10_000_000  # with aliases written out
-BUNDLED: Final = Path(__file__).parent / "templates"
 
 
 def schema_of(template: str) -> dict[str, Any] | None:
@@ -68,7 +69,8 @@ def values_of(
         raise
     finally:
         nodes = _nodes(text) if warnings else None
-        for warning in warnings[:MAX_WARNINGS]:
+        further = {without_indexes(str(each)): each for each in warnings[MAX_WARNINGS:]}
+        for warning in (*warnings[:MAX_WARNINGS], *list(further.values())[:MAX_OMITTED]):
             warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
 
 
@@ -86,7 +88,7 @@ def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> se
     unknown = values.keys() - keys_of(schema).keys()
     if not unknown:
         return set()
-    shared = {key for file in BUNDLED.glob("*.j2") for key in keys_of(schema_of(str(file)) or {})}
+    shared = {key for file in Path(BUNDLED).glob("*.j2") for key in keys_of(schema_of(str(file)) or {})}
     for key, value in getattr(_nodes(text), "value", ()):
         if re.search(r"(^|[\s\[,])&\w", text[value.start_mark.index : value.end_mark.index]):
             shared.add(key.value)

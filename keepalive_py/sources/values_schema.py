@@ -5,7 +5,7 @@ for each key, a list has the schema of its entries. A scalar has alternatives be
 a literal word. Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
 
 The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
-another type, is only a warning.
+another type, is only a warning. A reload refuses a new one.
 """
 
 from __future__ import annotations
@@ -70,7 +70,10 @@ TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
     "boolean": ("true or false", lambda text: BOOLEANS.get(text.lower())),
     "integer": ("a whole number", _number(2**31 - 1)),
     "port": ("a port from 0 to 65535", _number(65535)),
-    "seconds": ("a number of seconds", _number(2**31 - 1, FRACTION)),
+    "seconds": (
+        "a number of seconds",
+        lambda text: _matching(f"[0-9]+{FRACTION}s")(text) or _number(2**31 - 1, FRACTION)(text),
+    ),
     "percent": ("a number from 0 to 100", lambda text: _number(100, FRACTION)(text.removesuffix("%"))),
     "address": ("an IP address", _parsed_by(ip_address)),
     "network": ("a network such as 10.0.0.0/8", _parsed_by(lambda text: ip_network(text, strict=False))),

@@ -18,7 +18,7 @@ from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.registered import TemplateInputs
-from keepalive_py.sources.rendered import SUFFIXES
+from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.options import DEFAULT_CONFIG
 from keepalive_py.system.state_directory import state_directory
 
@@ -49,9 +49,15 @@ class Checkout:
         if template is not None and config:
             raise TypeError("give either a configuration or a template")
         template = template or options.template
-        options = replace(options, config_file=str(self._home / CONFIG_FILE))
+        options = replace(
+            options,
+            config_file=str(self._home / CONFIG_FILE),
+            values=options.values and find_template(options.values),
+        )
         if template is not None:
-            return self.next_options(replace(options, template=os.fspath(template)), None, values)
+            return self.next_options(
+                replace(options, template=find_template(os.fspath(template))), None, values
+            )
         return self.next_options(options, config, values)
 
     def next_options(self, options: Options, config: ConfigSource | None, values: Values | None) -> Options:
@@ -59,7 +65,7 @@ class Checkout:
         main, is_template = options.template or options.config_file, options.template is not None
         if isinstance(config, os.PathLike):
             is_template &= os.path.abspath(config) == os.path.abspath(main)
-            main, self._texts = os.fspath(config), {}
+            main, self._texts = find_template(os.fspath(config)), {}
         elif config is not None and Path(main) == self._home / CONFIG_FILE:
             Path(main).write_text(config)
         elif config is not None:
@@ -69,7 +75,9 @@ class Checkout:
             values = self._home / VALUES_FILE
         self.directory = os.path.dirname(os.path.abspath(main))
         if is_template or values is not None or main.endswith(SUFFIXES):
-            return replace(options, template=main, values=os.fspath(values) if values else options.values)
+            return replace(
+                options, template=main, values=find_template(os.fspath(values)) if values else options.values
+            )
         return replace(options, config_file=main, template=None)
 
     def source(self, options: Options) -> Source:

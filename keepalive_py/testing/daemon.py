@@ -15,15 +15,18 @@ from keepalive_py.aliases.names import VIP_STATES
 from keepalive_py.aliases.python import word
 from keepalive_py.announcer.component import Announcer, block_of
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
+from keepalive_py.daemon.overrides.requests import OverrideRequests
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServerState
 from keepalive_py.health.verdict import Reason, Verdict
-from keepalive_py.net import Address
+from keepalive_py.net import Address, parse_address
 from keepalive_py.node.component import Node
 from keepalive_py.probing.reactor import TICK
 from keepalive_py.testing.backends import BackendChoice, Backends
@@ -321,24 +324,84 @@ class Daemon(Faults, Expectations):
         return "" if rejected is None else rejected.why
 
     async def reload(
-        self, config: str | os.PathLike[str] | None = None, *, values: Values | None = None
+        self,
+        config: str | os.PathLike[str] | None = None,
+        *,
+        values: Values | None = None,
+        confirm: bool = False,
     ) -> bool:
         """Reload the file or template, another one (a path), or a text in its place. Returns False if the
-        configuration was rejected and the running one stays."""
+        configuration was rejected and the running one stays. `confirm` is that of `keepalive-ctl reload`."""
         self._require_running()
         self.runtime.set_source(config, values)
         self._note("reload")
+        self.runtime.reloader.is_confirmed = confirm
         await self._run(self.runtime.reloader.reload())
         await self.wait_synced()
         return self.runtime.reloader.rejected is None
 
-    async def drain(self, address: str | None = None) -> None:
-        """Drain a virtual address, or the whole node, as `keepalive-ctl drain --force` does. Raises
-        LookupError for an address that the node does not have."""
-        await self._request_drain(DrainRequests.create, address, "drain")
+    async def drain(self, address: str | None = None, *, service: str | None = None) -> None:
+        """Drain a real server, a virtual address, or the whole node, as `keepalive-ctl drain --force` does.
+        Raises LookupError for one that the node does not have."""
+        if address and self._is_real_server(address, service):
+            await self._override("drain", address, service)
+        else:
+            await self._request_drain(DrainRequests.create, address, "drain")
 
-    async def undrain(self, address: str | None = None) -> None:
-        await self._request_drain(DrainRequests.delete, address, "undrain")
+    async def undrain(self, address: str | None = None, *, service: str | None = None) -> None:
+        if address and self._is_real_server(address, service):
+            await self.enable(address, service=service)
+        else:
+            await self._request_drain(DrainRequests.delete, address, "undrain")
+
+    async def disable(self, server: str, *, service: str | None = None) -> None:
+        """Take a real server out of the table, as `keepalive-ctl disable --force` does."""
+        await self._override("disable", server, service)
+
+    async def weight(self, server: str, weight: int, *, service: str | None = None) -> None:
+        """Set the weight of a real server, as `keepalive-ctl weight --force` does. Raises ValueError."""
+        if not isinstance(weight, int) or not 0 <= weight <= MAX_WEIGHT:
+            raise ValueError(f"a weight is a whole number from 0 to {MAX_WEIGHT}, not {weight!r}")
+        await self._override("weight", server, service, weight)
+
+    async def enable(self, server: str, *, service: str | None = None) -> None:
+        """End the override of a real server. Raises LookupError if it has none."""
+        await self._override("enable", server, service)
+
+    def _is_real_server(self, name: str, service: str | None) -> bool:
+        """An address alone is the virtual one, if the node has both."""
+        try:
+            is_virtual = self.has_virtual_address(parse_address(address_name(name)))
+        except ValueError:
+            return True
+        return bool(service or (not is_virtual and self._servers(None, canonical(name))))
+
+    async def _override(
+        self, action: str, server: str, service: str | None, weight: int | None = None
+    ) -> None:
+        self._require_running()
+        wanted = service and canonical(service), canonical(server)
+        self.environment.names.require(*wanted, None)
+        self._note(f"{action} {server}" + ("" if weight is None else f" {weight}"))
+        requests = OverrideRequests(self.balancer, None)
+        request = requests.delete if action == "enable" else requests.create
+        fields = {
+            "action": action,
+            "weight": weight,
+            "seconds": 0,
+            "reason": "",
+            "force": True,
+            "local": True,
+        }
+        targets = dict.fromkeys(
+            (vs_name(real.service.vs) if service and real.service else "", str(real.rs.endpoint))
+            for real in self._servers(*wanted)
+        )
+        try:
+            for name, endpoint in targets or [(service or "", server)]:
+                await self._run(request({**fields, "service": name, "server": endpoint}, "the test"))
+        except ApiError as error:
+            raise LookupError(str(error)) from None
 
     async def _request_drain(self, request: DrainRequest, address: str | None, title: str) -> None:
         self._require_running()

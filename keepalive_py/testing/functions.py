@@ -71,7 +71,7 @@ class SimulatedPythonChecks(Component):
         self._tasks: set[asyncio.Task[None]] = set()
         engine.start_call = self._start_call
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def reload_loss(self, config: Config) -> str:
         """Return why a function cannot be used, unless that is so already."""
         return next((each for each in self._try_out(config)[1] if each not in self._mistakes), "")
 

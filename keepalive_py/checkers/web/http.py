@@ -196,7 +196,12 @@ def _check_pattern(draft: Draft) -> None:
     options = draft.values.get("regex_options", frozenset())
     ignored = sorted(options & IGNORED)
     if ignored:
-        draft.warn("regex-option-ignored", f"{', '.join(ignored)}: without effect", field="regex_options")
+        draft.warn(
+            "regex-option-ignored",
+            f"{', '.join(ignored)}: without effect",
+            field="regex_options",
+            may_recur=True,
+        )
     pattern = draft.values.get("regex")
     if pattern is None:
         return

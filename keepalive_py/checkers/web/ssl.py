@@ -21,7 +21,7 @@ from keepalive_py.checkers.web.http import (
     sharing_key,
 )
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import Block, Switch, Text
+from keepalive_py.config.schema.value_types import Block, HostFile, Switch
 from keepalive_py.dataclasses import dataclass
 
 PORT: Final = re.compile(r":[0-9]*\Z")
@@ -56,7 +56,7 @@ class SslGet(HttpCheckConfig):
     )
     tls_ca: str | None = keyword(
         "tls_ca",
-        Text(),
+        HostFile(),
         default=None,
         since="ours",
         on_missing=OnMissingValue.ERROR,
@@ -71,7 +71,7 @@ class SslGet(HttpCheckConfig):
     def on_finish(cls, draft: Draft) -> None:
         HttpCheckConfig.on_finish(draft)
         if draft.values.get("tls_ca") is not None and not draft.values.get("tls_verify"):
-            draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca")
+            draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca", may_recur=True)
 
 
 def sequence(config: SslGet) -> Sequence:

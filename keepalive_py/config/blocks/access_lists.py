@@ -134,7 +134,10 @@ def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Colle
                 )
     names = draft.values.get("allow_list", ())
     for name in () if any(allow_lists.get(name, True) for name in names) else names:
-        draft.warn("empty-allow-list", f"{ALLOW} {name} has no lines: it bars nobody", field="allow_list")
+        note = f"{draft.title} admits all clients: fill the list, or remove `waddr_group_name`"
+        draft.warn(
+            "empty-allow-list", f"{ALLOW} {name} has no lines: it bars nobody", note, field="allow_list"
+        )
 
 
 def unattached_lists(

@@ -33,6 +33,7 @@ from keepalive_py.config.schema.value_types import Block as BlockOf
 from keepalive_py.config.schema.value_types import (
     Choice,
     Flag,
+    HostInterface,
     Integer,
     Interface,
     IpAddress,
@@ -229,7 +230,7 @@ class UplinkConfig:
     """An uplink of this node."""
 
     name: str
-    interface: str = keyword("interface", Interface(), default="", doc="Network interface of the uplink.")
+    interface: str = keyword("interface", HostInterface(), default="", doc="Network interface of the uplink.")
     neighbour: Address | None = keyword(
         "neighbour",
         IpAddress(),

@@ -24,7 +24,14 @@ from keepalive_py.config.schema.declarations import (
     keyword,
     keywords_of,
 )
-from keepalive_py.config.schema.value_types import UINT32, Integer, Interface, IpAddress, Seconds, Switch
+from keepalive_py.config.schema.value_types import (
+    UINT32,
+    HostInterface,
+    Integer,
+    IpAddress,
+    Seconds,
+    Switch,
+)
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Endpoint, family_of
 
@@ -207,7 +214,7 @@ class NetworkCheckConfig(CheckConfig):
         "bind_port", Integer(1, 65535, lenient=True), default=0, doc="Source port; needs bindto."
     )
     bind_if: str | None = keyword(
-        "bind_if", Interface(), default=None, doc="Outgoing interface; required for link-local IPv6."
+        "bind_if", HostInterface(), default=None, doc="Outgoing interface; required for link-local IPv6."
     )
     connect_timeout: float = keyword(
         "connect_timeout",

@@ -24,7 +24,7 @@ from keepalive_py.config.blocks.control import UrlKind
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import Integer, Seconds, Text, only_word
+from keepalive_py.config.schema.value_types import HostFile, Integer, Seconds, Text, only_word
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import parse_address
 
@@ -81,20 +81,22 @@ class Cluster:
     )
     authority: str = keyword(
         "ca",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the certificates (PEM) that sign those of etcd; by default those of the system.",
     )
     certificate: str = keyword(
         "certificate",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the certificate (PEM) of this node, if etcd wants one. It must have no common name, "
         "which the JSON gateway of etcd refuses.",
     )
-    key: str = keyword("key", Text(), default="", doc="File with the private key (PEM) of this node.")
+    key: str = keyword("key", HostFile(), default="", doc="File with the private key (PEM) of this node.")
     user: str = keyword("user", Text(), default="", doc="User name, if etcd has authentication enabled.")
-    password_file: str = keyword("password_file", Text(), default="", doc="File with the password of `user`.")
+    password_file: str = keyword(
+        "password_file", HostFile(), default="", doc="File with the password of `user`."
+    )
     min_announcing_nodes: int = keyword(
         "min_announcing_nodes",
         Integer(0, 1000),

@@ -27,7 +27,14 @@ from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import Integer, Seconds, Text, Word, only_word
+from keepalive_py.config.schema.value_types import (
+    HostFile,
+    Integer,
+    Seconds,
+    Text,
+    Word,
+    only_word,
+)
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, parse_address
@@ -85,16 +92,19 @@ class ControlApi:
     listen: Endpoint = keyword("listen", EndpointKind(), doc="TCP address of the API.")
     certificate: str = keyword(
         "certificate",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the certificate and its chain. Required unless `listen` is on loopback.",
     )
     key: str = keyword(
-        "key", Text(), default="", doc="File with the private key; by default the file of the certificate."
+        "key",
+        HostFile(),
+        default="",
+        doc="File with the private key; by default the file of the certificate.",
     )
     tokens: str = keyword(
         "tokens",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the clients, in lines NAME ROLE TOKEN. Only its owner may be able to read it.",
     )

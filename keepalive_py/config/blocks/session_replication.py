@@ -23,7 +23,7 @@ from typing import Final
 from keepalive_py.config.blocks.bgp_announcer import Network, PrefixKind
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import Draft, keyword
-from keepalive_py.config.schema.value_types import Integer, IpAddress, Seconds, Text
+from keepalive_py.config.schema.value_types import HostFile, Integer, IpAddress, Seconds
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
@@ -62,14 +62,14 @@ class SessionReplication:
     )
     certificate: str = keyword(
         "certificate",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the certificate (PEM) of this node.",
     )
-    key: str = keyword("key", Text(), default="", doc="File with the private key (PEM) of this node.")
+    key: str = keyword("key", HostFile(), default="", doc="File with the private key (PEM) of this node.")
     authority: str = keyword(
         "ca",
-        Text(),
+        HostFile(),
         default="",
         doc="File with the certificates (PEM) that sign those of the nodes. By default `certificate`, which "
         "is right if all nodes have the same one.",

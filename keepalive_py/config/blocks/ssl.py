@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import OnDuplicate, OnMissingValue, keyword
-from keepalive_py.config.schema.value_types import Text
+from keepalive_py.config.schema.value_types import HostFile, Text
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass, field
 
@@ -24,7 +24,7 @@ class SslFiles:
     )
     ca: str | None = keyword(
         "ca",
-        Text(),
+        HostFile(),
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,
@@ -32,7 +32,7 @@ class SslFiles:
     )
     certificate: str | None = keyword(
         "certificate",
-        Text(),
+        HostFile(),
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,
@@ -40,7 +40,7 @@ class SslFiles:
     )
     key: str | None = keyword(
         "key",
-        Text(),
+        HostFile(),
         default=None,
         on_duplicate=OnDuplicate.WARNS,
         on_missing=OnMissingValue.ERROR,

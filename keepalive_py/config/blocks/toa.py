@@ -45,8 +45,8 @@ from keepalive_py.config.schema.value_types import (
     Block,
     Choice,
     Flag,
+    HostInterface,
     Integer,
-    Interface,
     Seconds,
     Text,
     literal_address,
@@ -280,7 +280,7 @@ class ToaInsert:
 
     interfaces: tuple[str, ...] = keyword(
         "interface",
-        Interface(),
+        HostInterface(),
         repeated=True,
         default=(),
         doc="Interface that clients use; by default all interfaces.",

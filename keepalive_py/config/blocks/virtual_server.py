@@ -257,6 +257,9 @@ class VirtualServer(
     moves_flows: bool = field(default=False, compare=False)  # lvs_move_flows of global_defs
     # Defaults for its servers and checks as they are written. Those have them already: this is for display.
     defaults: tuple[tuple[str, float], ...] = field(default=(), compare=False, repr=False)
+    unwritten: tuple[str, ...] = field(
+        default=(), compare=False, repr=False
+    )  # required fields with a default
     family: Family = keyword(
         "ip_family",
         Choice(FAMILIES),

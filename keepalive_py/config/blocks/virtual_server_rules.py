@@ -38,6 +38,7 @@ class BuildContext:
     allow_lists: Mapping[str, bool] = field(default_factory=dict)  # whether each has lines
     deny_lists: frozenset[str] = frozenset()
     group_uses: Counter[str] = field(default_factory=Counter, compare=False)
+    empty_services: list[VirtualServer] = field(default_factory=list, compare=False)
 
 
 def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopies) -> VirtualServer | None:
@@ -55,6 +56,9 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         # A server that is lost to an error has a diagnostic of its own.
         summary = f"{draft.title} has no real servers: it is left out"
         draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups))
+        context.empty_services.append(
+            VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)
+        )
         return None
     _set_identity(draft, context)
     _resolve_transport(draft, group)
@@ -162,7 +166,12 @@ def _resolve_transport(draft: Draft, group: VirtualServerGroup | None) -> None:
     _set_default(draft, "scheduler", "wlc", "wlc")
     _set_default(draft, "forwarding", Forwarding.NAT, "NAT")
     if has_fwmark and values.get("ha_suspend"):
-        draft.report("fwmark-suspend", "ha_suspend cannot be used with a fwmark: cleared", field="ha_suspend")
+        draft.report(
+            "fwmark-suspend",
+            "ha_suspend cannot be used with a fwmark: cleared",
+            field="ha_suspend",
+            may_recur=True,
+        )
         values["ha_suspend"] = False
 
 
@@ -177,6 +186,7 @@ def _set_default(draft: Draft, name: str, value: object, shown: str) -> None:
         if name not in draft.invalid:
             draft.report("default-used", f"no {word} is set: {shown} is used")
         draft.values[name] = value
+        draft.values.setdefault("unwritten", []).append(name)
 
 
 def _clear_one_packet(draft: Draft) -> None:
@@ -211,7 +221,11 @@ def _repair_port(
     if group is not None:
         ports = {member.port for member in group.members if member.addresses}
         if not can_change and port and ports - {port}:
-            draft.report("ports-differ", f"{server.forwarding.value} cannot change the ports of the group")
+            draft.report(
+                "ports-differ",
+                f"{server.forwarding.value} cannot change the ports of the group",
+                may_recur=True,
+            )
         return server
     if service.head.fwmark is not None:
         if not can_change and port:
@@ -221,7 +235,11 @@ def _repair_port(
         port = service.head.endpoint.port
     elif not can_change and port != service.head.endpoint.port:
         port = service.head.endpoint.port
-        draft.report("ports-differ", f"{server.forwarding.value} cannot change the port: {port} is used")
+        draft.report(
+            "ports-differ",
+            f"{server.forwarding.value} cannot change the port: {port} is used",
+            may_recur=True,
+        )
     if port == server.endpoint.port:
         return server
     return replace(server, endpoint=Endpoint(server.endpoint.address, port))
@@ -289,6 +307,7 @@ def _sorry_port(draft: Draft, port: int, forwarding: Forwarding) -> int:
         "ports-differ",
         f"{forwarding.value} cannot change the port of the sorry server: {used} is used",
         field="sorry_endpoint",
+        may_recur=True,
     )
     return used
 

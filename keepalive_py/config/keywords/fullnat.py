@@ -160,6 +160,7 @@ def resolve_local_addresses(
                 "nat-beside-fullnat",
                 "NAT and FNAT are mixed: on a stock kernel both get a local address",
                 "the source address is chosen per virtual server, not per real server",
+                may_recur=True,
             )
     elif group is not None:
         summary = "no real server is FNAT: its local addresses are not used"
@@ -199,6 +200,7 @@ def _clear_one_packet(draft: Draft) -> None:
             "such datagrams have no connection, so they would keep the client's source address",
             "all datagrams of one client address and port now go to one real server",
             field="ops",
+            may_recur=True,
         )
         draft.values["scheduler_flags"] = flags & ~SchedulerFlag.ONE_PACKET
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator
 
+from keepalive_py.config.language.harmless import HARMLESS
 from keepalive_py.dataclasses import dataclass, field
 
 
@@ -67,18 +68,6 @@ class ExitClass(enum.IntEnum):
     INCLUDE = 14
 
 
-# An error loses something and a warning does not, except for these codes, and where a diagnostic says so.
-HARMLESS_ERRORS = frozenset({
-    "default-used", "deprecated", "empty-block", "empty-group", "fwmark-port", "fwmark-protocol", "max-hops",
-    "no-vip", "ops", "port-zero", "sorry-inhibit", "state-with-ah", "strict-hmac", "too-long",
-    "two-authentications",
-})  # fmt: skip
-LOSING_WARNINGS = frozenset({
-    "cut-value", "include-missing", "include-unreadable", "no-check-left", "no-fifo", "range-too-large",
-    "regex-unusable", "undefined-reference", "unknown-group",
-})  # fmt: skip
-
-
 @dataclass(frozen=True, slots=True)
 class Diagnostic:
     """One problem, for the operator.
@@ -88,8 +77,10 @@ class Diagnostic:
     line of the block around it; `notes` say what happens now and what to do.
     `exit_class` is keepalived's class of the problem (None: keepalived is silent).
     `omitted`: of those that a closing diagnostic stands for, the first with each summary.
-    `loses` overrides what severity and code say about `is_loss`. `keyword` is that of a line with an invalid
+    `loses` overrides what `harmless.py` says about `is_loss`. `keyword` is that of a line with an invalid
     value. `replacement` is a text for `subject` that ends the problem; "" removes the line.
+    `may_recur`: it concerns one line and costs no block or entry, so a file that runs with it may get it
+    again, as with each new server of a generator.
     """
 
     severity: Severity
@@ -105,6 +96,7 @@ class Diagnostic:
     loses: bool | None = None
     keyword: str = ""
     replacement: str | None = None
+    may_recur: bool = False
 
     @property
     def is_loss(self) -> bool:
@@ -112,9 +104,7 @@ class Diagnostic:
         tell, because it follows the exit status of `keepalived -t`."""
         if self.loses is not None:
             return self.loses
-        if self.severity is Severity.ERROR:
-            return self.code not in HARMLESS_ERRORS
-        return self.code in LOSING_WARNINGS
+        return self.severity is not Severity.NOTE and self.code not in HARMLESS
 
 
 def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClass.OK) -> int:

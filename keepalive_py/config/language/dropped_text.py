@@ -3,15 +3,17 @@ or `#`. Pure."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import partial
+from itertools import takewhile
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import Draft, Keyword, Kind, has_secrets, keywords_of
-from keepalive_py.config.schema.value_types import Choice, Lines, Word
+from keepalive_py.config.schema.declarations import Draft, Keyword, Kind, has_secrets
+from keepalive_py.config.schema.value_types import TRUE_WORDS, Flag, Lines, Seconds, Word
 
-__all__ = ["dropped_text", "is_remark", "is_text"]
+__all__ = ["dropped_text", "has_wrong_unit", "is_remark", "is_text"]
 
 
 def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) -> Iterator[Diagnostic]:
@@ -19,13 +21,20 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
     surplus, matters = kind.surplus(line), not keyword.no_effect_reason
     cuts_text = is_text(kind) and not _is_full(line, kind)
     warning = partial(
-        Diagnostic, Severity.WARNING, subject=line.span, context=draft.where, context_title=draft.title
+        Diagnostic,
+        Severity.WARNING,
+        subject=line.span,
+        context=draft.where,
+        context_title=draft.title,
+        may_recur=True,
     )
     if surplus:
         shown = "further words" if keyword.secret or has_secrets(draft.block) else f"`{surplus[0]}`"
         more = " and the rest" if len(surplus) > 1 and shown.startswith("`") else ""
         advice = "put the whole value in double quotes" if is_text(kind) else "write one setting on each line"
-        loses = not is_remark(surplus[0]) and (cuts_text or _has_setting(surplus, kind, draft))
+        if unit := _unit(keyword):
+            advice = f"write only the number, in {unit}, and one setting on each line"
+        loses = not is_remark(surplus[0]) and (cuts_text or _has_meaning(surplus, kind, unit))
         yield warning(
             "extra-words", f"`{keyword.name}` ignores {shown}{more}: {advice}", loses=matters and loses
         )
@@ -59,12 +68,18 @@ def _has_value(line: LogicalLine, keyword: Keyword) -> bool:
     return len(line.texts) > 1 or (isinstance(keyword.kind, Lines) and keyword.kind.checked is None)
 
 
-def _has_setting(words: list[str], kind: Kind, draft: Draft) -> bool:
-    """Tell whether there is a number, an address, a second choice or a keyword among the words."""
-    names = (
-        set()
-        if draft.block is object
-        else {name for each in keywords_of(draft.block) for name in (each.name, *each.aliases)}
-    )
-    names.update(kind.values if isinstance(kind, Choice) else ())
-    return words[0] in names or any(map(str.isdigit, "".join(words)))
+def _unit(keyword: Keyword) -> str:
+    return keyword.unit or ("s" if isinstance(_unwrapped(keyword.kind), Seconds) else "")
+
+
+def has_wrong_unit(line: LogicalLine, keyword: Keyword) -> bool:
+    """Tell whether a number that is not in seconds ends as if it were."""
+    return keyword.unit not in ("", "s") and bool(re.match(r"[0-9.]+s", line.text(1) or ""))
+
+
+def _has_meaning(words: list[str], kind: Kind, unit: str) -> bool:
+    """Tell whether ignored words say more than the value does. The rest of a full text is cut anyway."""
+    idle = ["", unit, *(("sec", "secs", "second", "seconds") if unit == "s" else ())]
+    idle += ("1", *TRUE_WORDS) if isinstance(kind, Flag) else ()
+    before_remark = takewhile(lambda word: not is_remark(word), words)
+    return not is_text(kind) and any(word.rstrip(";,.").lower() not in idle for word in before_remark)

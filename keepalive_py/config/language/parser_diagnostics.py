@@ -11,9 +11,8 @@ from keepalive_py.config.language.diagnostics import (
     ExitClass,
     Severity,
 )
-from keepalive_py.config.language.dropped_text import is_remark, is_text
+from keepalive_py.config.language.dropped_text import has_wrong_unit, is_remark, is_text
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.language.new_diagnostics import BLOCK_LEFT_OUT
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import (
     UNSET,
@@ -45,6 +44,7 @@ SYNONYMS = (
     ("smtp_helo_name", "helo_name"),
 )
 JOINED_BLOCKS = ("global_defs", "virtual_server", "real_server")  # the side file can add to these
+BLOCK_LEFT_OUT = "the block is left out"
 IGNORED = "the line is ignored"
 
 
@@ -59,6 +59,14 @@ def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
     if bad.meant is UNSET or bad.used is not UNSET:
         return False
     return bool(bad.meant == draft.values.get(keyword.into, UNSET if keyword.inherit else keyword.default))
+
+
+def spares_its_block(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool:
+    """Tell whether an invalid line costs no more than one setting."""
+    kind = keyword.kind
+    if isinstance(kind, Lines) and not opens_block(line, keyword):
+        return bad.used is not UNSET and kind.checked is None
+    return not isinstance(kind, Block | Lines)
 
 
 class ParserDiagnostics:
@@ -81,6 +89,7 @@ class ParserDiagnostics:
         *notes: str,
         context: Draft | None = None,
         loses: bool | None = None,
+        may_recur: bool = False,
     ) -> None:
         self.diagnostics.add(
             Diagnostic(
@@ -93,6 +102,7 @@ class ParserDiagnostics:
                 notes=notes,
                 exit_class=exit_class,
                 loses=loses,
+                may_recur=may_recur,
             )
         )
 
@@ -123,7 +133,9 @@ class ParserDiagnostics:
                 label=f"expected {bad.expected}" if bad.expected else "",
                 notes=notes,
                 exit_class=exit_class,
-                loses=False if is_harmless(bad, keyword, draft) else bad.loses,
+                loses=has_wrong_unit(line, keyword)
+                or (False if is_harmless(bad, keyword, draft) else bad.loses),
+                may_recur=spares_its_block(line, bad, keyword),
                 keyword=keyword.name,
             )
         )
@@ -147,13 +159,24 @@ class ParserDiagnostics:
 
     def not_implemented(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
         summary = f"`{keyword.name}` is not implemented"
-        self.add(line, "not-implemented", summary, None, keyword.no_effect_reason, context=draft)
+        self.add(
+            line, "not-implemented", summary, None, keyword.no_effect_reason, context=draft, may_recur=True
+        )
 
     def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str, differs: bool) -> None:
         note = "this one replaces it" if keyword.on_duplicate is OnDuplicate.WARNS else "the first one counts"
         exit_class = None if keyword.on_duplicate is OnDuplicate.KEEPS else ExitClass.GENERAL
-        loses = differs and keyword.on_duplicate not in (OnDuplicate.WARNS, OnDuplicate.KEEPS)
-        self.add(line, "repeated", summary, exit_class, note, context=draft, loses=loses)
+        loses = differs and keyword.on_duplicate is not OnDuplicate.WARNS
+        self.add(
+            line,
+            "repeated",
+            summary,
+            exit_class,
+            note,
+            context=draft,
+            loses=loses,
+            may_recur=not opens_block(line, keyword),
+        )
 
     def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
         note = IGNORED if draft.in_extension or self.own_file else f"{IGNORED}, as in keepalived"
@@ -189,6 +212,7 @@ class ParserDiagnostics:
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
                 loses=code == "unknown-block" or not (word.text in OBSOLETE or is_remark(word.text)),
+                may_recur=code == "unknown-keyword" and shown.startswith("`"),
             )
         )
 

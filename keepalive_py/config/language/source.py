@@ -25,6 +25,7 @@ class SourceProblem(enum.Enum):
     MISSING = "no such file"
     DIRECTORY = "a directory"
     NOT_REGULAR = "not a regular file"
+    NULL = "not a regular file, but /dev/null"  # a link to it switches a file off
     EXECUTABLE = "executable"
     UNREADABLE = "not readable"
     TOO_LARGE = "larger than 64 MiB"

@@ -104,6 +104,8 @@ class ConfigFiles:
         content = self.source.read(path)
         if isinstance(content, SourceProblem):
             counts = bool(included.checks & IncludeCheck.READ)
+            if content is SourceProblem.NULL and not counts:
+                return
             self._diagnostics.add(
                 preprocess_diagnostics.include_unreadable(path, content, included.included_from, counts)
             )

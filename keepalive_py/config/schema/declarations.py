@@ -406,6 +406,7 @@ class Draft:
         severity: Severity = Severity.ERROR,
         exit_class: ExitClass | None = ExitClass.GENERAL,
         loses: bool | None = None,
+        may_recur: bool = False,
     ) -> None:
         """Add a diagnostic at the line that set `field`, or at the block's own line."""
         self.diagnostics.add(
@@ -419,12 +420,21 @@ class Draft:
                 notes=notes,
                 exit_class=exit_class,
                 loses=loses,
+                may_recur=may_recur,
             )
         )
 
-    def warn(self, code: str, summary: str, *notes: str, field: str = "") -> None:
+    def warn(self, code: str, summary: str, *notes: str, field: str = "", may_recur: bool = False) -> None:
         """Add a warning that keepalived does not have, so that `-t` does not count it."""
-        self.report(code, summary, *notes, field=field, severity=Severity.WARNING, exit_class=None)
+        self.report(
+            code,
+            summary,
+            *notes,
+            field=field,
+            severity=Severity.WARNING,
+            exit_class=None,
+            may_recur=may_recur,
+        )
 
     def refuse(self, code: str, summary: str, *notes: str, field: str = "") -> None:
         """Report an error and drop the block."""

@@ -27,6 +27,8 @@ __all__ = [
     "Flag",
     "HexBytes",
     "HexPattern",
+    "HostFile",
+    "HostInterface",
     "Integer",
     "Interface",
     "IpAddress",
@@ -88,8 +90,8 @@ MAX_DIGITS: Final = 30  # of a number; beyond that it is out of every range anyw
 # Every part may be absent: keepalived reads an empty word as 0.
 _NUMBER = re.compile(r"\s*([-+]?)([0-9]*)")
 _DECIMAL = re.compile(r"\s*([-+]?)([0-9]*)(?:\.([0-9]*))?")
-# What may follow a number without making it another one: `5;`, `5s` and `5.0`, but not `5k`, `1O` or `1,5`.
-HARMLESS_TAIL: Final = re.compile(r"(?:\.0+)?(?:s|secs?)?(?:\W*|\W*//.*)")
+# What may follow a number without making it another one: `5;`, `5s` and `5.0`, but not `5%`, `1O` or `1,5`.
+HARMLESS_TAIL: Final = re.compile(r"(?:\.0+)?(?:s|secs?)?[^\w%]*(?://.*)?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,9 +231,10 @@ class Flag(Kind):
     """True if the keyword is written. keepalived ignores words after it."""
 
     name: str = "flag"
+    options: tuple[str, ...] = ()  # keepalived's words for what is always so here
 
     def surplus(self, line: LogicalLine) -> list[str]:
-        return line.texts[2 if line.text(1) in TRUE_WORDS + FALSE_WORDS else 1 :]
+        return line.texts[2 if line.text(1) in TRUE_WORDS + FALSE_WORDS + self.options else 1 :]
 
     def parse(self, line: LogicalLine) -> bool:
         text = line.text(1)
@@ -309,6 +312,11 @@ class Text(Word):
 
 
 @dataclass(frozen=True, slots=True)
+class HostFile(Text):
+    """The path of a file that the host must have."""
+
+
+@dataclass(frozen=True, slots=True)
 class Choice(Kind):
     """One of a few words. `values` maps each to its value."""
 
@@ -373,7 +381,14 @@ def read_address(text: str, word: int = 1) -> Address:
         exit_class=None,
         used=address,
         notes=(f"{address} is used, as in keepalived",),
+        loses=not _is_host_with_prefix(address, text.partition("/")[2]),
     )
+
+
+def _is_host_with_prefix(address: Address, length: str) -> bool:
+    """Tell 10.0.0.2/24, which means one host, from the network 10.0.0.0/24."""
+    bits = address.max_prefixlen - int(length) if re.fullmatch("[0-9]{1,3}", length) else -1
+    return bits == 0 or (bits > 0 and int(address) % (1 << bits) != 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,6 +408,11 @@ class Interface(Kind):
 
     def write(self, value: str) -> str:
         return words_of(value)
+
+
+@dataclass(frozen=True, slots=True)
+class HostInterface(Interface):
+    """An interface that the host must have."""
 
 
 @dataclass(frozen=True, slots=True)

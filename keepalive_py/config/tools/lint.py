@@ -40,7 +40,7 @@ def lint(config: Config) -> list[Diagnostic]:
 
 
 def _doubt(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:
-    return Diagnostic(Severity.WARNING, code, summary, subject=where, notes=notes)
+    return Diagnostic(Severity.WARNING, code, summary, subject=where, notes=notes, loses=False)
 
 
 def _unreachable_quorum(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:

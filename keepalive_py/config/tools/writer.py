@@ -91,7 +91,7 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
 def _list_block(name: str, title: str, entries: Iterable[Any]) -> list[str]:
     kind = _top_keyword(name).kind
     assert isinstance(kind, Lines)
-    return _block(f"{name} {words_of(title)}", [kind.entry.write(entry) for entry in entries])
+    return _whole(f"{name} {words_of(title)}", [kind.entry.write(entry) for entry in entries])
 
 
 def _top_keyword(name: str) -> Keyword:

@@ -15,8 +15,9 @@ NUMBER: Final = Field(
     name="generation", doc="Number in the history.", type="integer", required=True, least=1, example=3
 )
 CONFIRM: Final = Field(
-    name="confirm", doc="Apply a reload that waits for confirmation.", type="boolean", default=False
+    name="confirm", doc="Accept any configuration that a start would run.", type="boolean", default=False
 )
+CANDIDATE: Final = Field(name="candidate", doc="Token of a file that `config validate` offers.", default="")
 
 
 async def status(call: Call) -> Response:
@@ -37,7 +38,7 @@ async def texts(call: Call) -> Response:
 
 
 async def preview(call: Call) -> Response:
-    return await call.host.config_state().preview()
+    return await call.host.config_state().preview(call.query["candidate"])
 
 
 async def apply(call: Call) -> Response:
@@ -83,6 +84,7 @@ CONFIG: Final = (
         summary="Return the changes that a reload would make now.",
         answer="Changes, diagnostics, and whether it would be refused or wait for confirmation.",
         role=Role.READER,
+        query=(CANDIDATE,),
         handler=preview,
         fresh=True,
     ),

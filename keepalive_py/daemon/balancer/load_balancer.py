@@ -52,6 +52,7 @@ from keepalive_py.health.override import Override
 from keepalive_py.health.reload import reload as reload_health
 from keepalive_py.health.report import report
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.twins import find_twins
 from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -184,6 +185,7 @@ class LoadBalancer:
         config = loaded.config
         assert config is not None
         event_driven: list[CheckerState] = []
+        twins = find_twins(self.services, config)
 
         def move(old: list[ServiceState], part: Config) -> list[ServiceState]:
             services, events = reload_health(
@@ -193,6 +195,7 @@ class LoadBalancer:
                 self.present,
                 self.event_checks.files.known,
                 self.overrides.assign,
+                twins,
             )
             self.handle_events(events)
             event_driven.extend(self.probes.configure(services))

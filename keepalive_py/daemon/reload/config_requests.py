@@ -6,17 +6,19 @@ import asyncio
 from typing import Any, Final
 
 from keepalive_py.config.redact import redact
-from keepalive_py.config.tools.diff import diff
-from keepalive_py.config.tools.render import as_json
 from keepalive_py.control.backend import ReloadState
+from keepalive_py.control.http.errors import bad_request
+from keepalive_py.daemon.paths import paths
+from keepalive_py.daemon.reload.candidate import Candidate
+from keepalive_py.daemon.reload.loading import LoadedConfig, load, usual_target
+from keepalive_py.daemon.reload.preview import MAX_SHOWN, describe, pending_json
 from keepalive_py.daemon.reload.reload_checks import (
-    PendingReload,
-    rejection_reason,
-    removal_limit_exceeded,
+    Verdict,
 )
-from keepalive_py.daemon.reload.reloader import MAX_SHOWN, Reloader
+from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system.gc_control import loading_config
+from keepalive_py.system.late_imports import ProgramReplaced
 
 __all__ = ["ConfigRequests"]
 
@@ -54,8 +56,9 @@ class ConfigRequests:
             "reloading": reloader.is_reloading,
             "verified": reloader.verified,
             "refused": None if rejected is None else rejected.as_json(),
-            "pending_confirmation": None if pending is None else _pending_json(pending),
+            "pending_confirmation": None if pending is None else pending_json(pending),
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
+            "warnings": reloader.warnings[:MAX_SHOWN],
         }
 
     def summary(self) -> Json:
@@ -86,34 +89,36 @@ class ConfigRequests:
         if generation is None or snapshot is None:
             return None
         content = snapshot.as_json()
-        del content["inputs"]  # passwords in values cannot be recognized
+        del content["inputs"], content["warnings"]  # passwords in values cannot be recognized
         return {**generation.as_json(), **content, "texts": redact(content["texts"])}
 
-    async def preview(self) -> Json:
-        """Return what a reload would do now."""
+    async def preview(self, candidate: str = "") -> Json:
+        """Return what a reload would do now, or after the `candidate` is installed. Raises ApiError."""
+        reloader = self._reloader
+        try:
+            with loading_config():
+                loaded = await asyncio.to_thread(self._load, candidate)
+        except ProgramReplaced as error:
+            return describe(None, LoadedConfig(None, ()), Verdict(str(error)))
+        async with reloader.lock:
+            running, verdict = reloader.running.loaded, await reloader.verdict(loaded)
         with loading_config():
-            return await asyncio.to_thread(self._preview)
+            return await asyncio.to_thread(describe, running, loaded, verdict)
 
-    def _preview(self) -> Json:
-        options, running = self._reloader.options, self._reloader.running.loaded
-        loaded = self._reloader.load_config(options, None)
-        pending = removal_limit_exceeded(options, running, loaded)
-        changes = []
-        if loaded.config is not None and running.config is not None:
-            changes = [str(change) for change in diff(running.config, loaded.config)[:MAX_SHOWN]]
-        return {
-            "digest": loaded.capture.digest,
-            "diagnostics": [as_json(diagnostic) for diagnostic in loaded.diagnostics[:MAX_SHOWN]],
-            "refused": rejection_reason(options, running, loaded) or None,
-            "pending_confirmation": None if pending is None else _pending_json(pending),
-            "changes": changes,
-        }
+    def _load(self, token: str) -> LoadedConfig:
+        reloader, options = self._reloader, self._reloader.options
+        if not token:
+            return reloader.with_offered_pools(reloader.load_config(options, None))
+        try:
+            candidate = Candidate.fetch(paths(options, reloader.running.loaded.settings).control or "", token)
+        except OSError as error:
+            raise bad_request("bad-value", f"`candidate` cannot be read: {error.strerror}") from None
+        candidate.path = candidate.path or usual_target(options)
+        return reloader.with_offered_pools(load(options, candidate=candidate))
 
     async def apply(self, *, confirm: bool) -> Json:
-        """Reload. `confirm`: the configuration that waits for confirmation may be applied."""
-        rejected = self._reloader.rejected
-        if confirm and rejected is not None and rejected.pending is not None:
-            self._reloader.confirmed = rejected.pending.digest
+        """Reload. `confirm` accepts what a start would run."""
+        self._reloader.is_confirmed |= confirm
         return await self._reload()
 
     async def rollback(self, number: int) -> Json:
@@ -127,14 +132,3 @@ class ConfigRequests:
     async def _reload(self) -> Json:
         finished, _ = await asyncio.wait((self._reloader.wait_reloaded(),), timeout=RELOAD_TIMEOUT)
         return {"finished": bool(finished), **self.status()}
-
-
-def _pending_json(pending: PendingReload) -> Json:
-    removals = pending.removals
-    return {
-        "digest": pending.digest,
-        "limit_percent": pending.limit,
-        "removed_percent": round(removals.share, 1),
-        "services": {"removed": removals.services, "of": removals.of_services},
-        "servers": {"removed": removals.servers, "of": removals.of_servers},
-    }

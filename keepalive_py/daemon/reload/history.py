@@ -11,7 +11,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.generations import Generation, Generations, Pin
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
 from keepalive_py.daemon.reload.pool_update import with_pools
-from keepalive_py.daemon.reload.reload_checks import new_problems, removal_limit_exceeded
+from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.dataclasses import replace
 from keepalive_py.system import log
 from keepalive_py.system.saved_pools import read_pools
@@ -39,7 +39,10 @@ def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
     good = load_generation(options, generations, newest.number, loaded, "")
     if good is None:
         return loaded
-    why = new_problems(options, good, loaded) or str(removal_limit_exceeded(options, good, loaded) or "")
+    # The interfaces of a namespace are unknown until the daemon has entered it.
+    is_elsewhere = options.namespace or loaded.settings.net_namespace
+    verdict = judge(options, good, replace(loaded, references=()) if is_elsewhere else loaded, is_start=True)
+    why = str(verdict.pending or verdict.refusal)
     return replace(good, why=why) if why else loaded
 
 

@@ -95,5 +95,6 @@ class _Reader:
                 f"vrrp_instance {instance.name}: {text}",
                 subject=instance.where,
                 exit_class=exit_class,
+                loses=severity is Severity.ERROR,  # with a warning the key is in use
             )  # fmt: skip
         )

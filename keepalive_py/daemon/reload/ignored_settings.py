@@ -10,10 +10,11 @@ from keepalive_py.component import Component
 from keepalive_py.config.keywords.fullnat import LIMITED_KEYWORDS
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config
+from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, merged
 
 __all__ = ["IgnoredSettings"]
 
@@ -36,7 +37,7 @@ class IgnoredSettings(Component):
 
     async def configure(self, config: Config) -> None:
         diagnostics = [each for one in self._running.loaded.diagnostics for each in one.omitted or (one,)]
-        self._problems = list(self._of_dataplane(config))
+        self._problems = [*self._of_dataplane(config), *merged(_emptied(config))]
         for kind, codes in KINDS.items():
             self._problems += _problems(kind, (each for each in diagnostics if each.code in codes))
         self._problems += _problems("config_left_out", filter(_is_other_omission, diagnostics))
@@ -50,6 +51,16 @@ class IgnoredSettings(Component):
             if field not in self._options and (vs := next(users, None)) is not None:
                 what = f"`{name}` is not implemented by this dataplane"
                 yield Problem("not_implemented", what, _place(vs.where), f"it {support}", "remove the line")
+
+
+def _emptied(config: Config) -> Iterator[Problem]:
+    for vs in config.empty_services:
+        what = "a virtual server has no real servers, so it is not in the table"
+        yield Problem("empty_service", what, tracked_name(vs), "", "add a real server, or remove the block")
+    for each in config.vrrp_instances.values():
+        if not (each.virtual_addresses or each.excluded_addresses or "no_virtual_ipaddress" in each.written):
+            remedy = "add an address, or `no_virtual_ipaddress` if it needs none"
+            yield Problem("empty_instance", "a VRRP instance has no virtual address", each.name, "", remedy)
 
 
 def _is_other_omission(diagnostic: Diagnostic) -> bool:

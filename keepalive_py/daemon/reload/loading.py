@@ -24,6 +24,7 @@ from keepalive_py.config.language.source import Source
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.config.references import Reference, own_interfaces, references
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
@@ -34,10 +35,12 @@ from keepalive_py.problem import Problem
 from keepalive_py.problem import Severity as Urgency
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
 from keepalive_py.sources.files import FileSystem, exposure
-from keepalive_py.sources.rendered import Rendered
+from keepalive_py.sources.registered import TemplateInputs
+from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake
 
 if TYPE_CHECKING:
     from keepalive_py.config.tools.provenance import SettingSources
+    from keepalive_py.daemon.reload.candidate import Candidate
 
 EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
 PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
@@ -73,6 +76,7 @@ class LoadedConfig:
     left_out: tuple[Problem, ...] = ()  # the scripts and keys that the host may still provide
     refused_scripts: frozenset[Script] = frozenset()
     unvetted: Loaded | None = None  # with them; None if nothing is left out
+    references: tuple[Reference, ...] = ()  # what it expects of the host, and what the host lacks of that
 
     @property
     def origin(self) -> str:
@@ -118,13 +122,16 @@ class Load(Protocol):
 
 
 def load(
-    options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+    options: Options,
+    capture: ConfigSnapshot | None = None,
+    known: KnownBlocks | None = None,
+    candidate: Candidate | None = None,
 ) -> LoadedConfig:
     """Load the files, or a saved configuration. Mistakes in them become diagnostics.
 
     `known` is that of the last configuration: virtual servers with the same text stay the same objects."""
     begun = time.time_ns()
-    loaded, recorded = read_recorded(options, capture, known)
+    loaded, recorded = read_recorded(options, capture, known, candidate and source_with(candidate, options))
     ready = adapted(loaded, options)
     if capture is None:
         exposed = filter(None, map(exposure, ready.files))
@@ -142,7 +149,12 @@ def read_recorded(
     inputs = source.inputs if isinstance(source, Rendered) else capture.inputs if capture else None
     recorder = RecordingSource(source)
     loaded = mapped(parsed(options, recorder, main, extra, known=known), source)
-    return loaded, recorder.capture(main, extra, inputs)
+    warnings = list(map(encode_mistake, source.warnings)) if isinstance(source, Rendered) else []
+    if capture is not None:  # the next reload must know which mistakes of the values are old
+        warnings = list(map(list, capture.warnings))
+        saved = (TemplateError(*each).warning() for each in capture.warnings)
+        loaded = dataclasses.replace(loaded, diagnostics=(*saved, *loaded.diagnostics))
+    return loaded, dataclasses.replace(recorder.capture(main, extra, inputs), warnings=warnings)
 
 
 def source_of(options: Options) -> Source:
@@ -153,6 +165,28 @@ def source_of(options: Options) -> Source:
     from keepalive_py.system.state_directory import state_directory  # which imports the log
 
     return render_limited(options.template, options.values, node_of(options), state_directory(options).path)
+
+
+def source_with(candidate: Candidate, options: Options) -> Source:
+    """Return the same as `source_of` would after the candidate is installed."""
+    present = source_of(options)
+    if not isinstance(present, Rendered) or options.template is None:
+        return candidate
+    from keepalive_py.config.language.characters import clean_text
+    from keepalive_py.daemon.reload.rendering import render_limited
+
+    try:
+        texts = {path: clean_text(candidate.text) for path in present.files if candidate.replaces(path)}
+    except UnicodeDecodeError as error:
+        mistake = TemplateError(f"is not {error.encoding.upper()} at byte {error.start}", candidate.path)
+        return dataclasses.replace(present, error=mistake.diagnostic())
+    inputs = TemplateInputs(texts, present.inputs.pools if present.inputs else {})
+    return render_limited(options.template, options.values, node_of(options), inputs=inputs).among(candidate)
+
+
+def usual_target(options: Options) -> str:
+    """Return the file that a candidate replaces unless it names another."""
+    return options.values or options.template or options.config_file
 
 
 def main_of(options: Options, source: Source) -> str:
@@ -182,7 +216,7 @@ def selected(loaded: Loaded, options: Options) -> Loaded:
         diagnostics = tuple(each for each in loaded.diagnostics if each.code != "own-keyword")
         loaded = dataclasses.replace(loaded, diagnostics=diagnostics)
     if loaded.config is not None and not options.serve_checkers:
-        nothing = dataclasses.replace(loaded.config, virtual_servers=())
+        nothing = dataclasses.replace(loaded.config, virtual_servers=(), empty_services=())
         loaded = dataclasses.replace(loaded, config=nothing)
     if loaded.config is not None and not options.run_vrrp:
         loaded = dataclasses.replace(loaded, config=without_vrrp(loaded.config))
@@ -216,7 +250,7 @@ def vet_on_host(
         loaded = read_hmac_keys(loaded)
     if loaded.config is not None and loaded.config.has_python_checks():
         loaded = import_module(PYTHON_VETTING).vet(loaded, running)
-    ready = check_interfaces(check_scripts(loaded, retried))
+    ready = check_references(check_interfaces(check_scripts(loaded, retried)))
     left_out = (*missing_files(ready.errors), *ready.left_out)
     return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
 
@@ -245,6 +279,35 @@ def check_interfaces(loaded: LoadedConfig) -> LoadedConfig:
         if name not in present
     ]
     return dataclasses.replace(loaded, remarks=(*loaded.remarks, *missing), lacks_interface=bool(missing))
+
+
+def check_references(loaded: LoadedConfig) -> LoadedConfig:
+    """Add the interfaces and files that the configuration names, each once."""
+    config = loaded.config
+    if config is None:
+        return loaded
+    named = {each[:2]: each for each in references(config) if each.name}
+    present = {*own_interfaces(config), *(name for _, name in socket.if_nameindex())} if named else set()
+
+    def lack(each: Reference) -> str:
+        if each.kind == "file":
+            return "" if os.path.exists(each.name) else "does not exist"
+        is_allowed = each.name in present or config.global_defs.dynamic_interfaces
+        return "" if is_allowed else "does not exist; `dynamic_interfaces` allows for one that comes later"
+
+    found = (each._replace(lack=lack(each)) for each in named.values())
+    return dataclasses.replace(loaded, references=(*loaded.references, *found))
+
+
+def script_references(vetting: ScriptChecker) -> tuple[Reference, ...]:
+    """Return each program once for each account: an unknown account keeps it from running too."""
+    found = {}
+    for script, decision in vetting.known.items():
+        account = ":".join(filter(None, (script.user, script.group)))
+        name = f"{script.argv[0]} as {account}" if account else script.argv[0]
+        lack = "" if decision.script else f"cannot run: {decision.reason}"
+        found[name] = Reference("script", name, "", script.where, lack)
+    return tuple(found.values())
 
 
 def without_vrrp(config: Config) -> Config:
@@ -324,6 +387,7 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
         known=loaded.known,
         left_out=tuple(vetting.problems()),
         refused_scripts=vetting.refused(),
+        references=script_references(vetting),
     )
 
 

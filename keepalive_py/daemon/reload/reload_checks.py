@@ -1,4 +1,11 @@
-"""Decide whether a configuration may replace the running one."""
+"""Decide whether a configuration may replace the running one.
+
+`judge` does no I/O. Reloads, previews, `config validate`, upgrades, pools and `--last-good` all ask it.
+
+- What is written must take effect as written.
+- What is removed is meant, but a missing or truncated file is an accident.
+- Absence never changes the nature of a running service.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +13,21 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
-from keepalive_py.config.language.new_diagnostics import new_losses
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
+from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
+from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.absences import changes_by_absence
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.net import Protocol
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "removal_limit_exceeded", "rejection_reason", "new_problems", "start_obstacle"]
+__all__ = ["CONFIRM", "HostFacts", "PendingReload", "Verdict", "judge", "new_warnings", "start_obstacle"]
 
+CORRECT: Final = "correct the files, and reload"
+CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
 # All settings that only a restart can change, by their name in the message. The first four are keepalived's.
@@ -50,20 +60,68 @@ class PendingReload:
         return f"{self.removals}, which is more than {self.limit:g} %"
 
 
-def rejection_reason(options: Options, before: LoadedConfig, ready: LoadedConfig) -> str:
-    """Return why `ready` cannot replace `before` without a restart; "" if it can."""
-    if ready.config is None or before.config is None:
-        return new_problems(options, before, ready)
-    log = before.config.global_defs.reload_check_config
-    if log is not None and ready.exit_status_of_test:
-        return f"New config failed validation, see {log} for details"
-    # A saved configuration ran before, in spite of its errors.
-    if not ready.generation and (why := new_problems(options, before, ready)):
-        return why
+@dataclass(frozen=True, slots=True)
+class HostFacts:
+    """What the running components know about a new configuration. `obstacle`: why this process cannot run it.
+    `loss`: a new part of it that this host would leave out. Missing interfaces, scripts and files are in
+    `LoadedConfig.references`."""
+
+    obstacle: str = ""
+    loss: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """`refusal` is "" if the configuration may run. `remedy` is the way on, unless the refusal names it."""
+
+    refusal: str = ""
+    remedy: str = ""
+    pending: PendingReload | None = None
+
+
+def judge(
+    options: Options,
+    running: LoadedConfig | None,
+    new: LoadedConfig,
+    facts: HostFacts | None = None,
+    *,
+    is_confirmed: bool = False,
+    is_start: bool = False,
+) -> Verdict:
+    """Tell whether `new` may replace `running`. If nothing runs, each loss is new. With `is_start` a new
+    process will run it, so that any setting can change."""
+    if running is None or running.config is None:
+        running, is_start = LoadedConfig(Config(), ()), True
+    old, facts = running.config or Config(), facts or HostFacts()
+    has_run = bool(new.generation)  # a saved configuration ran before, in spite of its errors
+    if new.config is None or (not has_run and start_obstacle(options, new)):
+        return Verdict(start_obstacle(options, new), CORRECT)
     for title, value_of in FIXED_SETTINGS.items():
-        if value_of(before.config) != value_of(ready.config):
-            return f"Cannot change {title} at a reload - please restart keepalive-py"
-    return ""
+        if not is_start and value_of(old) != value_of(new.config):
+            return Verdict(f"Cannot change {title} at a reload - please restart keepalive-py")
+    if facts.obstacle:
+        return Verdict(facts.obstacle, "mend the cause, and reload")
+    if is_confirmed:
+        return Verdict()
+    path = old.global_defs.reload_check_config
+    if path is not None and new.exit_status_of_test and not is_start:
+        return Verdict(f"New config failed validation, see {path} for details", CONFIRM)
+    if has_run:
+        return Verdict(facts.loss, facts.loss and "mend the cause, or choose another generation")
+    if why := next(_losses(running, new), facts.loss):
+        return Verdict(why, CONFIRM)
+    if pending := removal_limit_exceeded(options, running, new):
+        return Verdict(f"{pending}: apply it with `keepalive-ctl reload --confirm`", pending=pending)
+    return Verdict()
+
+
+def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
+    """Return a line for each message that the running configuration does not have."""
+    running = running or LoadedConfig(None, ())
+    found = new_diagnostics(running.diagnostics, new.diagnostics)
+    shown = [each for each in found if each.severity is not Severity.NOTE or each.code == "no-effect"]
+    known = set(running.remarks)
+    return [*map(_with_hint, shown), *(each for each in new.remarks if each not in known)]
 
 
 def start_obstacle(options: Options, ready: LoadedConfig) -> str:
@@ -79,50 +137,42 @@ def start_obstacle(options: Options, ready: LoadedConfig) -> str:
     return ""
 
 
-def new_problems(options: Options, before: LoadedConfig, ready: LoadedConfig) -> str:
-    """Return what `ready` loses and `before` did not; "" if there is nothing."""
-    if ready.config is None or (options.strict and ready.errors):
-        return start_obstacle(options, ready)
-    new = new_losses(before.diagnostics, ready.diagnostics)
-    errors = [diagnostic for diagnostic in new if diagnostic.severity is Severity.ERROR]
-    if errors:
-        return f"{len(errors)} new error(s), the first: {_with_hint(errors[0])}"
-    return next(lost(before, ready), "") or next(map(_with_hint, new), "")
-
-
 def _with_hint(diagnostic: Diagnostic) -> str:
     return ": ".join(filter(None, (log.diagnostic_line(diagnostic), diagnostic.label)))
 
 
-def lost(before: LoadedConfig, ready: LoadedConfig) -> Iterator[str]:
-    """Yield what may be missing by accident: because of a full disk, a lost mount, an account that cannot be
-    looked up. A file that is empty on purpose has a comment in it."""
-    for path, text in before.capture.texts.items():
-        problem, new_text = ready.capture.problems.get(path), ready.capture.texts.get(path)
-        if problem is not None:
-            yield f"{path}, which runs, is now: {problem.value}"
-        elif new_text is not None and text.strip() and not new_text.strip():
+def _at(where: Span | None, text: str) -> str:
+    return text if where is None else f"({where.file}: Line {where.line}) {text}"
+
+
+def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+    """Yield what `new` would lose and `running` does not, the likeliest cause first."""
+    assert running.config is not None
+    assert new.config is not None
+    losses = new_losses(running.diagnostics, new.diagnostics)
+    if errors := [each for each in losses if each.severity is Severity.ERROR]:
+        yield f"{len(errors)} new error(s), the first: {_with_hint(errors[0])}"
+    lost_file = ""
+    for path, text in running.capture.texts.items():
+        if not new.capture.texts.get(path, text).strip() and _has_settings(text):
             yield f"{path} is empty (a comment in it would say that this is meant)"
-    known = set(before.disabled)
-    yield from (f"a check would be lost: {remark}" for remark in ready.disabled if remark not in known)
-    yield from _turned_to_udp(before, ready)
-
-
-def _turned_to_udp(before: LoadedConfig, ready: LoadedConfig) -> Iterator[str]:
-    """Yield the running services that would end because their line `protocol` is gone."""
-    defaults = {each.subject: each for each in ready.diagnostics if each.summary.startswith("no protocol")}
-    if not defaults or before.config is None or ready.config is None:
-        return
-    old, new = (
-        {(vs.endpoint, vs.group, vs.protocol) for vs in config.virtual_servers}
-        for config in (before.config, ready.config)
+        if new.capture.problems.get(path) is SourceProblem.MISSING:
+            lost_file = path
+    yield from map(_with_hint, losses)
+    disabled = set(running.disabled)
+    yield from (f"a check would be lost: {remark}" for remark in new.disabled if remark not in disabled)
+    named = {(each.kind, each.name) for each in running.references}
+    for each in new.references:
+        if each.lack and (each.kind, each.name) not in named:
+            user = f" ({each.user})" if each.user else ""
+            yield _at(each.where, f"the {each.kind} {each.name}{user} {each.lack}")
+    yield from (
+        _at(*each) for each in changes_by_absence(running.config, new.config, new.capture.texts, lost_file)
     )
-    ended = {(endpoint, group): protocol for endpoint, group, protocol in old - new}
-    for vs in ready.config.virtual_servers:
-        head = (vs.endpoint, vs.group)
-        if vs.where in defaults and head in ended and (*head, Protocol.UDP) not in old:
-            line = log.diagnostic_line(defaults[vs.where])
-            yield f"{line}, so the running {ended[head].name} service would be lost: add `protocol`"
+
+
+def _has_settings(text: bytes) -> bool:
+    return any(line.strip()[:1] not in (b"", b"#", b"!") for line in text.splitlines())
 
 
 def removal_limit_exceeded(

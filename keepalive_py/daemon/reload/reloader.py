@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -18,10 +19,15 @@ from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
+from keepalive_py.daemon.reload.preview import MAX_SHOWN
 from keepalive_py.daemon.reload.reload_checks import (
+    CONFIRM,
+    HostFacts,
     PendingReload,
-    rejection_reason,
-    removal_limit_exceeded,
+    Verdict,
+    judge,
+    new_warnings,
+    start_obstacle,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
@@ -39,10 +45,10 @@ if TYPE_CHECKING:
     from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
     from keepalive_py.dataplane.writer import TableWriter
 
-__all__ = ["MAX_SHOWN", "RejectedReload", "Reloader"]
+__all__ = ["RejectedReload", "Reloader"]
 
+UNDONE: Final = "the kernel refused a step, all of it is undone"
 MAX_LOGGED: Final = 20  # changes of a reload in the log
-MAX_SHOWN: Final = 1000  # changes and diagnostics in an answer
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,17 +60,21 @@ class RejectedReload:
     digest: str
     diagnostics: tuple[dict[str, Any], ...]
     pending: PendingReload | None = None
+    remedy: str = ""
 
     @classmethod
-    def create(cls, loaded: LoadedConfig, why: str, pending: PendingReload | None = None) -> RejectedReload:
+    def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
         mistakes = [*loaded.losses, *(each for each in loaded.errors if not each.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
-        return cls(time.time(), why, loaded.capture.digest, diagnostics, pending)
+        return cls(
+            time.time(), verdict.refusal, loaded.capture.digest, diagnostics, verdict.pending, verdict.remedy
+        )
 
     def as_json(self) -> dict[str, Any]:
         return {
             "at": round(self.at, 3),
             "why": self.why,
+            "remedy": self.remedy,
             "digest": self.digest,
             "diagnostics": list(self.diagnostics),
         }
@@ -97,7 +107,8 @@ class Reloader:
         self.rejected: RejectedReload | None = None  # the last one, until a reload succeeds
         self.is_reloading = False
         self.next_generation = 0  # load this generation instead of the files
-        self.confirmed = ""  # digest of the configuration that may remove more than `--max-removals`
+        self.is_confirmed = False  # the next reload accepts what a start would run
+        self.warnings: list[str] = []  # that were new at the last reload
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
         self._pools: PoolTexts | None = None  # the latest offer; the disk may be behind it
@@ -116,7 +127,9 @@ class Reloader:
         self._left_out = LeftOut(running, self._complete)
         files = running.loaded.instead_of
         if files is not None and not running.loaded.pinned:
-            self.rejected = RejectedReload.create(files, running.loaded.why)
+            self.rejected = RejectedReload.create(
+                files, Verdict(running.loaded.why, "" if start_obstacle(options, files) else CONFIRM)
+            )
 
     def wait_reloaded(self) -> asyncio.Future[None]:
         """Request a reload. Returns a future that is done after it."""
@@ -145,7 +158,8 @@ class Reloader:
         async with self.lock:
             if self.running.loaded is not before or after.config is None:
                 return
-            if why := await self._obstacle(after.config):
+            facts = await self._host_facts(after.config)
+            if why := facts.obstacle or facts.loss:
                 raise KeepaliveError(why)
             self.is_reloading = True
             try:
@@ -163,7 +177,9 @@ class Reloader:
             await self.reload()
         except Exception as error:  # the boundary: a bug must not end the load balancer
             log.internal_error("reload", error)
-            self.rejected = RejectedReload.create(LoadedConfig(None, ()), "internal error, see the log")
+            self.rejected = RejectedReload.create(
+                LoadedConfig(None, ()), Verdict("internal error, see the log")
+            )
             self._systemd.ready("reload failed: internal error")
         finally:
             self.is_reloading = False
@@ -205,25 +221,30 @@ class Reloader:
 
     async def reload(self) -> None:
         """Load the configuration, and apply it unless it is rejected or must be confirmed first."""
+        is_confirmed, self.is_confirmed = self.is_confirmed, False
         self._watch.on_read_start()
         try:
             loaded = await self.load()
         except ProgramReplaced as error:
-            self._reject(LoadedConfig(None, ()), str(error))
+            self._reject(LoadedConfig(None, ()), Verdict(str(error)))
             return
         self._watch.on_read(loaded, self.running.loaded)
-        if why := self.rejection_reason(loaded):
-            log.log_diagnostics(loaded.errors)
-            self._reject(loaded, why)
-        elif loaded.config and (why := await self._obstacle(loaded.config)):
-            self._reject(loaded, why)
-        elif pending := await self._find_pending(loaded):
-            self._reject(loaded, f"{pending}: apply it with `keepalive-ctl reload --confirm`", pending)
+        last, digest = self.rejected, loaded.capture.digest
+        if last is not None and last.pending is not None and last.digest != digest:
+            is_confirmed = False  # the operator has confirmed other files
+        verdict = await self.verdict(loaded, is_confirmed=is_confirmed)
+        path = self.running.config.global_defs.reload_check_config
+        if path is not None and loaded.config is not None and loaded.exit_status_of_test:
+            self._outputs.write_diagnostics(path, loaded)
+        if verdict.refusal:
+            log.log_diagnostics(() if verdict.pending else loaded.errors)
+            self._reject(loaded, verdict)
         else:
             log.log_diagnostics(loaded.diagnostics)
             for remark in loaded.remarks:
                 log.event(remark)
-            await self._apply(loaded)
+            was_undone = last is not None and last.digest == digest and last.why.startswith(UNDONE)
+            await self._apply(loaded, may_undo=self.options.rollback and not (is_confirmed and was_undone))
 
     async def load(self) -> LoadedConfig:
         """Load the next configuration in a thread, so that probes go on."""
@@ -232,7 +253,9 @@ class Reloader:
             return await asyncio.to_thread(self._load)
 
     def _load(self) -> LoadedConfig:
-        loaded = self._load_texts()
+        return self.with_offered_pools(self._load_texts())
+
+    def with_offered_pools(self, loaded: LoadedConfig) -> LoadedConfig:
         if self._pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
             return loaded
         return with_pools(self.options, loaded, self.load_config, self._pools)
@@ -248,52 +271,51 @@ class Reloader:
             return replace(files, config=None, why=f"generation {number} is gone or damaged")
         return replace(older, pinned=True)
 
-    def rejection_reason(self, loaded: LoadedConfig) -> str:
-        """Return why `loaded` cannot replace the running configuration, or ""."""
-        path = self.running.config.global_defs.reload_check_config
-        if path is not None and loaded.config is not None and loaded.exit_status_of_test:
-            self._outputs.write_diagnostics(path, loaded)
-        return rejection_reason(self.options, self.running.loaded, loaded)
+    async def verdict(self, loaded: LoadedConfig, *, is_confirmed: bool = False) -> Verdict:
+        """Judge a configuration; the caller holds `lock`. The components try out users' code, so they get
+        only one that is acceptable so far."""
+        ask = partial(judge, self.options, self.running.loaded, loaded, is_confirmed=is_confirmed)
+        verdict = await asyncio.to_thread(ask)
+        if loaded.config is None or (verdict.refusal and not verdict.pending):
+            return verdict
+        facts = await self._host_facts(loaded.config)
+        return verdict if facts == HostFacts() else ask(facts)
 
-    async def _obstacle(self, config: Config) -> str:
+    async def _host_facts(self, config: Config) -> HostFacts:
         try:
             await self._grow_for(config)
         except KeepaliveError as error:
-            return str(error)
-        return await self.components.reload_obstacle(config)
+            return HostFacts(obstacle=str(error))
+        if obstacle := await self.components.reload_obstacle(config):
+            return HostFacts(obstacle=obstacle)
+        return HostFacts(loss=await self.components.reload_loss(config))
 
-    async def _find_pending(self, loaded: LoadedConfig) -> PendingReload | None:
-        """Check `--max-removals`. An older generation, or a confirmed configuration, was an explicit
-        request."""
-        if loaded.generation or loaded.capture.digest == self.confirmed:
-            return None
-        return await asyncio.to_thread(removal_limit_exceeded, self.options, self.running.loaded, loaded)
-
-    def _reject(self, loaded: LoadedConfig, why: str, pending: PendingReload | None = None) -> None:
+    def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
+        why, pending = verdict.refusal, verdict.pending
         kind, text = "reload_refused", "Reload refused"
         if pending is not None:
             kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
-        line = f"{text}, the running configuration stays: {why}"
+        line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
         log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
-        self.rejected = RejectedReload.create(loaded, why, pending)
+        self.rejected = RejectedReload.create(loaded, verdict)
         self._systemd.ready(f"{text.lower()}: {why}")
         self._event_log.record(kind, f"{text}: {why}", reason="configuration")
 
-    async def _apply(self, loaded: LoadedConfig) -> None:
+    async def _apply(self, loaded: LoadedConfig, *, may_undo: bool) -> None:
         previous, applied_before = self.running.loaded, self.applied_at
         writer = self._balancer.writer if self._balancer else None
         known_errors = set(writer.step_error_log.logged) if writer else set()
         self.verified = None
         await self._log_changes(loaded)
         await self.activate(loaded)
-        if self.options.rollback and writer and (why := writer.step_error_log.first_new(known_errors)):
+        if may_undo and writer and (why := writer.step_error_log.first_new(known_errors)):
             await self.activate(previous)
             self.applied_at = applied_before
-            self._reject(loaded, f"the kernel refused a step, all of it is undone: {why}")
+            self._reject(loaded, Verdict(f"{UNDONE}: {why}", CONFIRM))
             await self._save(previous)
             return
         self.verified = await _verify_table(writer) if writer and self.options.rollback else None
-        self.rejected, self.confirmed = None, ""
+        self.rejected, self.warnings = None, new_warnings(previous, loaded)
         await self._save(loaded)
         log.info("Reload complete")
         self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")

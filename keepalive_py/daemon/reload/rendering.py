@@ -14,9 +14,8 @@ import subprocess
 import sys
 from typing import Any, Final
 
-from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.sources.registered import Pools, TemplateInputs
-from keepalive_py.sources.rendered import Rendered, TemplateError, name_of
+from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system.subprocesses import run_blocking
 
 __all__ = ["render_limited"]
@@ -105,17 +104,11 @@ def _encode(result: Rendered) -> dict[str, Any]:
     return {
         "text": result.text,
         "files": result.files,
-        "error": result.error and _encode_mistake(result.error),
-        "warnings": list(map(_encode_mistake, result.warnings)),
+        "error": result.error and encode_mistake(result.error),
+        "warnings": list(map(encode_mistake, result.warnings)),
         "places": list(places),
         "lines": lines,
     }
-
-
-def _encode_mistake(mistake: Diagnostic) -> list[str | int]:
-    """Return the arguments of TemplateError."""
-    span = mistake.subject
-    return [mistake.summary, span.file, span.line, span.column] if span else [mistake.summary, ""]
 
 
 def _decode(template: str, reply: dict[str, Any]) -> Rendered:

@@ -120,7 +120,9 @@ class BalancerProblems(Component):
             yield Problem("reload_pending", what, "", rejected.why, "see keepalive-ctl config status")
         elif rejected is not None:
             what = "the last reload was refused, the previous configuration keeps running"
-            yield Problem("reload_refused", what, "", rejected.why, "correct the files, and reload")
+            yield Problem(
+                "reload_refused", what, "", rejected.why, rejected.remedy or "correct the files, and reload"
+            )
 
 
 def _refused_steps(refusals: Sequence[StepError]) -> Iterator[Problem]:

@@ -51,7 +51,7 @@ class NftablesOptions(Component):
         self._settings, self._flowtable = Condition(), Condition()
         self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def reload_loss(self, config: Config) -> str:
         """What the running configuration has already is no reason, as with errors."""
         refusals = list(_refusals(config)) if self._is_active else []
         known = set(_refusals(self._config)) if refusals and self._config else ()

@@ -238,6 +238,7 @@ add("", "services", BASE, "", {
         f"{kind}_address_group": V(
             texts=tuple(f"{kind}_address_group N# {{ {one} }}" for one in ("", "10.77.#.1", "10.77.#.0/24")),
             context=service(f"{word}_group_name N#; {RS} {{ }}"),
+            loses="an empty list opens the service" if kind == "allow" else "",
         )
         for kind, word in (("allow", "waddr"), ("deny", "daddr"))
     },
@@ -310,13 +311,14 @@ def add_check(kind: str) -> None:
     )
     ports = (port, port + 1, port + 2)[kind != "AGENT_CHECK" :]
     no_port = "a ping has no port" if kind == "PING_CHECK" else ""
+    no_mark = "a ping has no mark, as in keepalived" if no_port else ""
     connection = {
         "connect_ip": V("10.2.1.#", "10.2.4.#"),
         "connect_port": V(*ports, unseen=no_port),
         "bindto": V("172.16.1.11", "172.16.1.12"),
         "bind_port": V("10#", "11#", inner="bindto 172.16.1.11", unseen=no_port),
         "bind_if": V("eth5", "eth6"),
-        "fwmark": V(1, 2, unseen="a ping has no mark, as in keepalived" if no_port else ""),
+        "fwmark": V(1, 2, unseen=no_mark, loses=no_mark),
     }
     table = {
         **{name: {**entry, **quick} for name, entry in TIMES.items()},
@@ -481,7 +483,10 @@ add("vrrp_sync_group", "vrrp 2", GROUP, SYNC, {
     **STATES,
     "notify_priority_changes": V(also=FIFO + WEIGHTED, drill=UNPLUG),
     "group": V(texts=("", "group { N#b }", "group { N#b }"), also=SECOND, drill=HIGHER),
-    "sync_group_tracking_weight": V(also=TRACKED["script"] + instance("track_script { N#a weight 10 }")),
+    "sync_group_tracking_weight": V(
+        also=TRACKED["script"] + instance("track_script { N#a weight 10 }"),
+        loses="without it the script is ignored",
+    ),
 })  # fmt: skip
 add("vrrp_instance", "vrrp 1", PLAIN, VI, {
     "state": V("MASTER", "BACKUP", context=instance(without="priority")),

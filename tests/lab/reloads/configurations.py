@@ -31,6 +31,7 @@ class Configuration:
     programs: frozenset[str] = frozenset()
     patience: float = 0.0
     traffic: bool = True
+    needs_confirmation: bool = False
 
 
 @dataclass(frozen=True)
@@ -52,6 +53,7 @@ class Case:
     unseen: str = ""
     stays: str = ""
     moves: str = ""
+    loses: str = ""  # why a reload to one of the texts must be confirmed
     programs: tuple[str, ...] = ()
     patience: float = 0.0
 
@@ -120,6 +122,7 @@ def compose(chosen: Iterable[tuple[Case, int, int]], *, traffic: bool = True) ->
         frozenset(program for case, _, _ in cases for program in case.programs),
         max(case.patience for case, _, _ in cases),
         traffic,
+        any(case.loses for case, _, _ in cases),
     )
 
 

@@ -112,7 +112,8 @@ def traits_of(rng: random.Random) -> list[Case]:
 
 def family(seed: int, way: str = "reload", members: int = MEMBERS) -> Trial:
     rng = random.Random(seed)
-    traits = traits_of(rng) + ([trait(ROLLOUT)] if way == "rollout" else [])
+    traits = [each for each in traits_of(rng) if way == "reload" or not each.loses]
+    traits += [trait(ROLLOUT)] if way == "rollout" else []
     if way == "rollout":
         traits.append(Case("", "", "", (), ("",), programs=("etcd",)))
     ancestor = [rng.randrange(len(each.texts)) for each in traits]

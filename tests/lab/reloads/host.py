@@ -204,6 +204,8 @@ class Host:
                 await self._control(f"config rollback {self._generations[configuration.text]}")
             elif way == "rollout":
                 await self._control("cluster config put")
+            elif way == "reload" and configuration.needs_confirmation:
+                await self._control("reload --confirm")
             else:
                 os.kill(self.pid, upgrade.SIGNAL if way == "upgrade" else signal.SIGHUP)
             if refusal := await self._wait_for_end():

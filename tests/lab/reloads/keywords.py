@@ -57,7 +57,7 @@ class KeywordTrial(Trial):
 
 def keyword_trials(cases: Iterable[Case] = CASES, way: str = "reload", *, alone: bool = False) -> list[Trial]:
     scenes = defaultdict(list)
-    for number, case in enumerate(cases):
+    for number, case in enumerate(each for each in cases if way == "reload" or not each.loses):
         scenes[f"{case.scene}, case {number}: {case.keyword}" if alone else case.scene].append(case)
     return [KeywordTrial(name, each, way) for name, each in scenes.items()]
 

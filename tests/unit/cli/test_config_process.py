@@ -14,6 +14,7 @@ from test_daemon_process import Daemon, until
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.config.versions import wait_finished
 from keepalive_py.cli.ctl import main
+from keepalive_py.daemon.reload.candidate import Candidate
 
 OPTIONS = ("--last-good", "--rollback", "--max-removals=40")
 
@@ -239,3 +240,75 @@ def test_a_script_that_appears_is_noticed(daemon: Kept, tmp_path: Path) -> None:
     script.write_text("#!/bin/sh\nexit 0\n")
     script.chmod(0o755)
     daemon.says("Reload complete")
+
+
+def test_all_commands_give_one_verdict(daemon, tmp_path):
+    daemon.begin()
+    new, alone = tmp_path / "new", ("--no-daemon", "-f", str(daemon.config), "--max-removals=40")
+    for text, status in (
+        (THREE + "include absent.conf\n", 1),
+        ("", 1),
+        (service(1), 3),
+        (THREE.replace("lb_algo rr", "nat_mask 255.0.0.0"), 0),
+    ):
+        daemon.config.write_text(THREE)
+        new.write_text(text)
+        results = [daemon.ctl("validate", str(new)), daemon.ctl("validate", str(new), *alone)]
+        daemon.config.write_text(text)
+        results += [daemon.ctl("reload", "--preview"), daemon.ctl("reload")]
+        assert [each[0] for each in results] == [status] * 4
+        assert "--confirm" in results[-1][1] if status else all("nat_mask" in each[1] for each in results)
+    assert "nat_mask" not in daemon.ctl("reload")[1]
+    assert not list(tmp_path.glob("*candidate*"))
+
+
+def test_a_confirmation_accepts_what_a_start_would_run_and_counts_once(daemon):
+    daemon.begin()
+    daemon.config.write_text(THREE + "include absent.conf\n")
+    assert daemon.ctl("reload", "--confirm")[0] == 0
+    daemon.config.write_text(THREE + "includea other.conf\n")
+    assert daemon.ctl("reload", "--confirm")[0] == 1
+    daemon.config.write_text(THREE + "include other.conf\n")
+    assert daemon.ctl("reload")[0] == 1
+
+
+def test_an_include_is_validated_in_its_future_place(daemon, tmp_path):
+    daemon.config.write_text(THREE + "include *.pool\n")
+    daemon.begin()
+    new = tmp_path / "new"
+    new.write_text(service(4))
+    assert "+ virtual_server 10.0.0.4" in daemon.ctl("validate", str(new), "--as", f"{tmp_path}/a.pool")[1]
+    new.write_text(service(4, weight="1 k"))
+    assert daemon.ctl("validate", str(new), "--as", f"{tmp_path}/a.pool")[0] == 1
+    assert daemon.ctl("validate", str(new), "--as", f"{tmp_path}/a.unread")[0] == 1
+
+
+def test_the_daemon_reads_only_a_private_candidate(tmp_path):
+    (socket := tmp_path / "control").touch()
+    with Candidate("/a", b"text").offered(str(socket)) as token:
+        assert Candidate.fetch(str(socket), token).read("/a") == b"text"
+        next(tmp_path.glob("*candidate*")).chmod(0o666)
+        with pytest.raises(PermissionError):
+            Candidate.fetch(str(socket), token)
+    with pytest.raises(OSError, match="not a token"):
+        Candidate.fetch(str(socket), "/../control")
+
+
+def test_values_are_judged_and_their_old_mistakes_outlast_a_rollback(daemon, tmp_path):
+    text = (
+        "method: NAT\nservices: [{name: a, vip: 10.0.0.1, port: 53, protocol: UDP, check: {kind: none},\n"
+        "  servers: [{address: 192.0.2.1, rack: a}]}]\n"
+    )
+    values, new = tmp_path / "values.yaml", tmp_path / "new"
+    values.write_text(text)
+    daemon.begin("--template", "cluster.conf.j2", "--values", str(values))
+    assert daemon.ctl("rollback", "1")[0] == 0
+    for edit, status in (
+        (("check:", "checks:"), 1),
+        (("protocol: UDP,", ""), 1),
+        (("servers: [", "servers: [{address: 192.0.2.2, rack: b}, "), 0),
+    ):
+        new.write_text(text.replace(*edit))
+        assert daemon.ctl("validate", str(new))[0] == status
+        new.replace(values)
+        assert daemon.ctl("reload")[0] == status

@@ -148,7 +148,8 @@ def test_the_file_system_tells_why_there_is_no_text(tmp_path: Path) -> None:
     assert read(str(tmp_path / "loop")) is SourceProblem.UNREADABLE
     assert read(str(tmp_path / "text" / "below")) is SourceProblem.MISSING
     assert read("a\0b") is SourceProblem.UNREADABLE
-    assert read("/dev/null") is SourceProblem.NOT_REGULAR
+    assert read("/dev/null") is SourceProblem.NULL
+    assert read("/dev/zero") is SourceProblem.NOT_REGULAR
 
 
 def test_the_file_system_is_found_as_bytes_that_are_no_utf8(tmp_path: Path) -> None:

@@ -108,7 +108,7 @@ class OneConfiguration:
     async def texts(self, number: int) -> None:
         return None
 
-    async def preview(self) -> dict[str, Any]:
+    async def preview(self, candidate="") -> dict[str, Any]:
         return {}
 
     async def apply(self, *, confirm: bool) -> dict[str, Any]:

@@ -3,9 +3,10 @@
 import pytest
 
 from keepalive_py.cli.config_test import config_test
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import rejection_reason
+from keepalive_py.daemon.reload.reload_checks import judge
 
 SERVER = "real_server 10.0.0.1 80 {\nweight 3\nTCP_CHECK {\nretry 2\n}\n}\n"
 TEXT = (
@@ -18,14 +19,14 @@ TEXT = (
 
 @pytest.fixture
 def refusal(tmp_path):
-    def judge(before, after, **more):
+    def ask(before, after, **more):
         options, loaded = Options(config_file=str(tmp_path / "lb.conf"), **more), []
         for text in (before, after):
             (tmp_path / "lb.conf").write_text(text)
             loaded.append(load(options))
-        return rejection_reason(options, *loaded)
+        return judge(options, *loaded).refusal
 
-    return judge
+    return ask
 
 
 @pytest.mark.parametrize(
@@ -67,12 +68,67 @@ def test_an_error_that_loses_nothing_is_refused_only_with_strict(refusal, edit):
         ("10.0.0.1 80", "10.0.0.1 8O", "`8O` is not a number"),
         ("delay_loop 6", "sorry_server 10.0.0.9 80-89", "`80-89` is not a number"),
         ("protocol TCP", "", "the running TCP service would be lost"),
+        ("delay_loop 6", "quorum 50%", "`50%` is not a number"),
+        ("delay_loop 6", "delay_loop 500 ms", "write only the number, in s"),
+        ("delay_loop 6", "inhibit_on_failure false", "switches it on"),
+        ("10.0.0.1 80", "10.0.0.1 80 backup", "ignores `backup`"),
+        ("10.0.0.1 80", "10.0.0.1-5 80", "one address here"),
+        ("10.0.0.1 80", "10.0.0.0/24 80", "one address here"),
+        ("advert_int 1", "advert_int 0.5", "rounded"),
+        ("interface lo", "interface ol", "Line 4) the interface ol"),
+        ("/24", "/24 dev ol", "the interface ol"),
+        ("retry 2", "bind_if ol", "the interface ol (bind_if)"),
+        ("weight 3", "notify_up /nonexistent", "the script /nonexistent cannot run"),
+        ("global_defs", "SSL {\nca /nonexistent\n}\nglobal_defs", "the file /nonexistent"),
+        ("global_defs", "track_file f {\nfile /nonexistent\n}\nglobal_defs", "without init_file"),
+        ("global_defs", "bfd_instance b {\nneighbor_ip ::1\nmin_rx 10s\n}\nglobal_defs", "`10s`"),
         ("real_server", "backup_real_server", "has no real servers"),
         (SERVER + "}", "", "missing at the end"),
     ],
 )
 def test_a_loss_is_refused(refusal, old, new, why):
     assert why in refusal(TEXT, TEXT.replace(old, new))
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        ("delay_loop 6", "delay_loop 7 seconds"),
+        ("delay_loop 6", "alpha True"),
+        ("10.0.0.1 80", "10.0.0.1/24 80"),
+        ("advert_int 1", "use_vmac\nvirtual_ipaddress {\n192.0.2.2 dev vrrp.1\n}"),
+        ("router_id a", "dynamic_interfaces allow_if_changes\nlvs_sync_daemon later"),
+    ],
+)
+def test_text_that_runs_as_it_is_meant_is_applied(refusal, edit):
+    assert refusal(TEXT, TEXT.replace(*edit)) == ""
+
+
+def test_what_the_running_file_names_may_be_missing(refusal):
+    text = TEXT.replace("interface lo", "interface gone").replace("weight 3", "notify_up /nonexistent")
+    assert refusal(text, text.replace("/24", "/24 dev gone")) == ""
+
+
+def test_a_new_kind_of_warning_is_a_loss():
+    assert Diagnostic(Severity.WARNING, "unheard-of", "").is_loss
+
+
+@pytest.mark.parametrize(
+    ("absent", "why"),
+    [
+        ("lb_kind DR", "from DR to NAT"),
+        ("10.7.0.0/16", "bars nobody"),
+        ("10.8.0.2", "would turn to multicast"),
+        ("waddr_group_name a", ""),
+        ("unicast_peer {\n10.8.0.2\n}", ""),
+        (SERVER, ""),
+    ],
+)
+def test_absence_does_not_change_the_nature_of_a_service(refusal, absent, why):
+    text = "allow_address_group a {\n10.7.0.0/16\n}\n" + TEXT.replace("NAT", "DR\nwaddr_group_name a")
+    text = text.replace("advert_int 1", "unicast_peer {\n10.8.0.2\n}\ntrack_service {\n192.0.2.1:80\n}")
+    found = refusal(text, text.replace(absent, ""))
+    assert why in found if why else found == ""
 
 
 def test_a_number_that_did_not_count_may_change(refusal):

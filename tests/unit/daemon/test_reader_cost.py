@@ -68,16 +68,16 @@ async def test_many_readers_cost_a_small_share_of_the_processor(
     """A preview reads the whole configuration. Counted in processor time, which a busy machine does not
     change; the readers run in this process, too, and get far more answers than are computed."""
     computed: list[float] = []
-    preview = ConfigRequests._preview
+    preview = ConfigRequests._load
 
-    def measured(self: ConfigRequests) -> dict[str, object]:
+    def measured(self: ConfigRequests, token: str) -> object:
         began = time.thread_time()
         try:
-            return preview(self)
+            return preview(self, token)
         finally:
             computed.append(time.thread_time() - began)
 
-    monkeypatch.setattr(ConfigRequests, "_preview", measured)
+    monkeypatch.setattr(ConfigRequests, "_load", measured)
 
     async def read(reader: int) -> list[int]:
         return [await ask(port, reader) for _ in range(QUESTIONS)]

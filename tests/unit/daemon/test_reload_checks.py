@@ -12,7 +12,7 @@ from daemon_rig import config_of, virtual_server
 from keepalive_py.config.build import SIDE_FILE
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import new_problems, removal_limit_exceeded
+from keepalive_py.daemon.reload.reload_checks import HostFacts, judge, removal_limit_exceeded
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.system.state_directory import StateDirectory
@@ -110,12 +110,12 @@ def turned_directory(path: Path) -> None:
     ("mishap", "name", "why"),
     [
         (Path.unlink, "web.conf", "{0}/lb.conf: Line 1) no such file: web.conf"),
-        (turned_directory, "web.conf", "{0}/web.conf, which runs, is now: a directory"),
+        (turned_directory, "web.conf", "{0}/web.conf: a directory"),
         (emptied, "web.conf", "{0}/web.conf is empty"),
         (emptied, "lb.conf", "{0}/lb.conf is empty"),
         (shutil.rmtree, "conf.d", "{0}/lb.conf: Line 2) no such file: conf.d/*.conf"),
-        (turned_directory, "conf.d/mail.conf", "{0}/conf.d/mail.conf, which runs, is now: a directory"),
-        (Path.unlink, SIDE_FILE, "{0}/keepalive_py.conf, which runs, is now: no such file"),
+        (turned_directory, "conf.d/mail.conf", "{0}/conf.d/mail.conf: a directory"),
+        (turned_directory, SIDE_FILE, "{0}/keepalive_py.conf: a directory"),
         (emptied, SIDE_FILE, "{0}/keepalive_py.conf is empty"),
     ],
 )
@@ -124,11 +124,11 @@ def test_a_mishap_with_a_file_takes_nothing_away(
 ) -> None:
     """Where keepalived goes on without what such a file held."""
     before = read()
-    assert new_problems(Options(), before, before) == ""
+    assert judge(Options(), before, before).refusal == ""
     mishap(tmp_path / name)
     after = read()
-    assert why.format(tmp_path) in new_problems(Options(), before, after)
-    assert new_problems(Options(), after, after) in ("", "there is no configuration to run")
+    assert why.format(tmp_path) in judge(Options(), before, after).refusal
+    assert judge(Options(), after, after).refusal in ("", "there is no configuration to run")
 
 
 def test_a_file_that_says_nothing_on_purpose_may_follow(
@@ -138,7 +138,7 @@ def test_a_file_that_says_nothing_on_purpose_may_follow(
     (tmp_path / "web.conf").write_text("# nothing here\n")
     (tmp_path / "conf.d/mail.conf").unlink()  # no longer matched: it was taken away
     after = read()
-    assert new_problems(Options(), before, after) == ""
+    assert judge(Options(), before, after).refusal == ""
     assert after.config is not None
     assert len(after.config.virtual_servers) == 1
 
@@ -146,7 +146,7 @@ def test_a_file_that_says_nothing_on_purpose_may_follow(
 def test_a_group_that_is_not_there_is_a_new_mistake(read: Callable[[], LoadedConfig], tmp_path: Path) -> None:
     before = read()
     (tmp_path / "conf.d/mail.conf").write_text(GROUP.replace("server group web", "server group wbe"))
-    assert "there is no virtual_server_group wbe" in new_problems(Options(), before, read())
+    assert "there is no virtual_server_group wbe" in judge(Options(), before, read()).refusal
 
 
 def test_a_check_is_not_lost_with_its_script(tmp_path: Path) -> None:
@@ -160,10 +160,10 @@ def test_a_check_is_not_lost_with_its_script(tmp_path: Path) -> None:
     script.unlink()
     after = load(options)
     assert (
-        new_problems(options, before, after)
+        judge(options, before, after).refusal
         == f"a check would be lost: Disabling misc script '{script}' since not found/accessible"
     )
-    assert new_problems(options, after, after) == ""
+    assert judge(options, after, after).refusal == ""
 
 
 def test_emptied_pools_count_although_their_services_stay():
@@ -180,7 +180,7 @@ def refusal(tmp_path, before, after):
         (tmp_path / "lb.conf").write_text(text)
         loaded.append(load(options))
     assert loaded[0].errors
-    return new_problems(options, *loaded)
+    return judge(options, *loaded).refusal
 
 
 def pool(count, old="retry 0", new="nb_get_retry 3", address="10.0.0.1"):
@@ -213,3 +213,31 @@ def test_another_word_is_new_also_behind_many_old_ones(tmp_path, count):
 def test_one_more_check_that_is_lost_is_new(tmp_path):
     change = ("TCP_CHECK", "HTTP_GET")
     assert "has no url" in refusal(tmp_path, pool(1, *change), pool(2, *change))
+
+
+@pytest.mark.parametrize("name", ["web.conf", "conf.d/mail.conf", SIDE_FILE])
+def test_a_link_to_dev_null_switches_a_file_off(read, tmp_path, name):
+    before = read()
+    (tmp_path / name).unlink()
+    (tmp_path / name).symlink_to("/dev/null")
+    after = read()
+    assert (judge(Options(), before, after).refusal, after.losses) == ("", [])
+    assert after.config != before.config
+
+
+def test_the_side_file_may_go_unless_that_opens_a_service(read, tmp_path):
+    plain = read()
+    (tmp_path / SIDE_FILE).write_text(
+        "allow_address_group a {\n10.7.0.1\n}\nvirtual_server 10.0.0.1 80 {\nwaddr_group_name a\n}\n"
+    )
+    guarded = read()
+    (tmp_path / SIDE_FILE).unlink()
+    assert judge(Options(), plain, read()).refusal == ""
+    assert "would admit all clients" in judge(Options(), guarded, read()).refusal
+
+
+def test_a_confirmation_overrules_a_loss_on_this_host_but_no_obstacle(read):
+    arguments = Options(), read(), read()
+    assert judge(*arguments, HostFacts(loss="lost")).refusal == "lost"
+    assert judge(*arguments, HostFacts(loss="lost"), is_confirmed=True).refusal == ""
+    assert judge(*arguments, HostFacts(obstacle="taken"), is_confirmed=True).refusal == "taken"

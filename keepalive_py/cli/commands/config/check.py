@@ -10,7 +10,7 @@ from typing import Final
 
 from keepalive_py import __version__
 from keepalive_py.cli.commands import Command, print_json
-from keepalive_py.cli.input_files import find_template, register_stdin
+from keepalive_py.cli.input_files import register_stdin
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.tools.diff import diff
@@ -19,6 +19,7 @@ from keepalive_py.config.tools.review_formats import checkstyle, github, sarif
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import load, read
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.sources.rendered import find_template
 
 FORMATS: Final[Mapping[str, Callable[[Iterable[Diagnostic]], str]]] = {
     "sarif": partial(sarif, version=__version__),

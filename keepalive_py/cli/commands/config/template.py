@@ -7,12 +7,13 @@ import os
 import sys
 
 from keepalive_py.cli.commands import Command
-from keepalive_py.cli.input_files import BUNDLED_TEMPLATES, find_template
+from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.sources.rendered import find_template
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TextIO
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
@@ -82,6 +82,30 @@ def refusal_lines(config: Json) -> Iterator[str]:
         where = diagnostic["where"]
         position = f"{where['file']}:{where['line']}:{where['column']}: " if where else ""
         yield f"  {position}{diagnostic['severity']}[{diagnostic['code']}]: {diagnostic['summary']}"
+    if refusal.get("remedy"):
+        yield f"hint: {refusal['remedy']}"
+
+
+def print_warnings(reply: Json) -> None:
+    """Leave out the one that a refusal quotes."""
+    for line in reply.get("warnings", ()):
+        if line not in (reply["refused"] or ""):
+            print(f"warning: {line}")
+
+
+def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | None = None) -> int:
+    if args.json:
+        print_json(preview)
+    else:
+        for line in preview["changes"]:
+            print(line)
+        print_warnings(preview)
+        if preview["refused"] or preview["pending_confirmation"]:
+            effect = f"be refused: {preview['refused']}" if preview["refused"] else "wait for confirmation"
+            print(f"the reload would {effect}", file=refusals)
+        if preview.get("remedy"):
+            print(f"hint: {preview['remedy']}", file=refusals)
+    return EXIT_REFUSED if preview["refused"] else EXIT_PENDING if preview["pending_confirmation"] else 0
 
 
 def timestamp(seconds: float) -> str:

@@ -8,11 +8,10 @@ import sys
 from keepalive_py.cli.client import Client, asking
 from keepalive_py.cli.commands import Command, examples, print_json
 from keepalive_py.cli.commands.config.versions import (
-    EXIT_PENDING,
-    EXIT_REFUSED,
-    Json,
     common_arguments,
     exit_status,
+    print_preview,
+    print_warnings,
     refusal_lines,
     status_lines,
     wait_finished,
@@ -21,7 +20,7 @@ from keepalive_py.cli.commands.config.versions import (
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     common_arguments(parser)
-    parser.add_argument("--confirm", action="store_true", help="apply a reload that exceeds --max-removals")
+    parser.add_argument("--confirm", action="store_true", help="accept any file that a start would run")
     parser.add_argument("--preview", action="store_true", help="show what would change, without a reload")
     examples(parser, "keepalive-ctl reload --preview", "keepalive-ctl reload --confirm")
 
@@ -38,19 +37,8 @@ def run(client: Client, args: argparse.Namespace) -> int:
         print("\n".join(refusal_lines(config)), file=sys.stderr)
     else:
         print("\n".join((*status_lines(config), *config["last_plan"])))
+        print_warnings(config)
     return status
-
-
-def print_preview(preview: Json, args: argparse.Namespace) -> int:
-    if args.json:
-        print_json(preview)
-    else:
-        for line in preview["changes"]:
-            print(line)
-        if preview["refused"] or preview["pending_confirmation"]:
-            effect = f"be refused: {preview['refused']}" if preview["refused"] else "wait for confirmation"
-            print(f"the reload would {effect}")
-    return EXIT_REFUSED if preview["refused"] else EXIT_PENDING if preview["pending_confirmation"] else 0
 
 
 COMMAND = Command("reload", "reload the configuration and report the result", arguments, asking(run))

@@ -47,7 +47,7 @@ class VrrpSettings:
 
     dynamic_interfaces: bool = keyword(
         "dynamic_interfaces",
-        Flag(),
+        Flag(options=("allow_if_changes",)),
         default=False,
         doc="Do not report interfaces of VRRP that are missing; they may appear later.",
     )

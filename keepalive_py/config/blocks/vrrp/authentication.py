@@ -138,7 +138,7 @@ def check_authentication(draft: Draft) -> None:
         if authentication.type is not None:
             draft.report(
                 "no-password", "authentication has no auth_pass: adverts are not authenticated",
-                field="authentication", exit_class=ExitClass.GENERAL,
+                field="authentication", exit_class=ExitClass.GENERAL, may_recur=True,
             )  # fmt: skip
 
 

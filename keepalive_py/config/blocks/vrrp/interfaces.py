@@ -7,7 +7,15 @@ from typing import ClassVar
 from keepalive_py.config.blocks.vrrp.common import join_blocks
 from keepalive_py.config.blocks.vrrp.sync_group import NAME_LINES
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Draft, Keyword, Kind, extra_keyword, keyword
+from keepalive_py.config.schema.declarations import (
+    BadValue,
+    Draft,
+    Keyword,
+    Kind,
+    extra_keyword,
+    keyword,
+    used_as,
+)
 from keepalive_py.config.schema.value_types import Interface, Seconds, decimal, words_of
 from keepalive_py.dataclasses import dataclass
 
@@ -75,10 +83,12 @@ class DelayLine(Kind):
         if len(line.words) < 2:
             summary = f"`{line.keyword}` has no delay"
             raise BadValue(summary, expected="a time in seconds", word=0, exit_class=None)
-        down = Seconds(0, 255).parse(line)
+        with used_as(lambda down: LinkDelay(line.keyword, down, down)):
+            down = Seconds(0, 255).parse(line)
         up = down
         if len(line.words) > 2:
-            up = Seconds(0, 255).parse(LogicalLine(line.words[1:], line.raw, line.span))
+            with used_as(lambda up: LinkDelay(line.keyword, down, up)):
+                up = Seconds(0, 255).parse(LogicalLine(line.words[1:], line.raw, line.span))
         return LinkDelay(line.words[0].text, down, up)
 
     def write(self, value: LinkDelay) -> str:

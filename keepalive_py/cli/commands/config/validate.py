@@ -1,0 +1,88 @@
+"""`keepalive-ctl config validate`: the verdict of a reload on a file that is not installed yet."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import socket
+import sys
+
+from keepalive_py.cli.client import Client
+from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.commands.config.check import options_of, reading_arguments
+from keepalive_py.cli.commands.config.versions import Json, common_arguments, print_preview
+from keepalive_py.cli.input_files import read_input
+from keepalive_py.daemon.options import DEFAULT_CONFIG
+from keepalive_py.daemon.reload.candidate import Candidate
+from keepalive_py.daemon.reload.loading import load, usual_target
+from keepalive_py.daemon.reload.preview import describe
+from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument
+    add("file", metavar="FILE", help="the new file; - reads standard input")
+    add(
+        "--as",
+        dest="target",
+        metavar="PATH",
+        help="read FILE as PATH (default: the main file, or the values)",
+    )
+    common_arguments(parser)
+    add("--no-daemon", action="store_true", help="ask no daemon; the options below stand for its options")
+    add("-f", "--use-file", metavar="FILE", help=f"the main file (default {DEFAULT_CONFIG})")
+    add("-t", "--template", metavar="FILE", help="create the configuration from this Jinja2 template")
+    add("-v", "--values", metavar="FILE", help="values for the template, in YAML or JSON")
+    reading_arguments(parser)
+    add("--strict", action="store_true", help="refuse any error")
+    add("--max-removals", type=float, metavar="PERCENT", help="hold back a file that removes more")
+    examples(
+        parser,
+        "keepalive-ctl config validate new.conf",
+        "keepalive-ctl config validate web.conf --as /etc/keepalived/conf.d/web.conf",
+    )
+
+
+def run(args: argparse.Namespace) -> int:
+    """Return the exit status of `reload`."""
+    text = read_input(args.file).encode("utf-8", "surrogateescape")
+    candidate = Candidate(os.path.abspath(args.target) if args.target else "", text)
+    if args.no_daemon or not is_listening(args.control):
+        preview = judge_alone(candidate, args)
+    else:
+        with candidate.offered(args.control) as token:
+            preview = Client(args.control).get("/v1/config/preview", candidate=token)
+    if args.target and not preview["refused"] and not any(map(candidate.replaces, preview["files"])):
+        raise KeepaliveError(f"the configuration does not read {args.target}: correct --as, or include it")
+    return print_preview(preview, args, sys.stderr)
+
+
+def is_listening(path: str) -> bool:
+    """A daemon that is busy, or closed to this user, counts too: its verdict may be another."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+        try:
+            probe.connect(path)
+        except OSError as error:
+            return not isinstance(error, FileNotFoundError | ConnectionRefusedError)
+    return True
+
+
+def judge_alone(candidate: Candidate, args: argparse.Namespace) -> Json:
+    """Take the installed files for the running configuration. Without any, each loss is new."""
+    installed = DEFAULT_CONFIG if os.path.exists(DEFAULT_CONFIG) else ""
+    own = candidate.path or os.path.abspath(args.file)
+    options = options_of(args, args.use_file or installed or own)
+    options = replace(options, strict=args.strict, max_removals=args.max_removals)
+    if options.template and not options.values and not candidate.replaces(options.template):
+        options = replace(options, values=own)
+    candidate.path = candidate.path or usual_target(options)
+    running = None if candidate.replaces(args.file) else load(options)
+    basis = "comparing with the installed files" if running and running.config else "each loss counts as new"
+    print(f"without a daemon: {basis}", file=sys.stderr)
+    new = load(options, candidate=candidate)
+    return describe(running, new, judge(options, running, new))
+
+
+COMMAND = Command("config validate", "tell whether a reload would apply a new file", arguments, run)

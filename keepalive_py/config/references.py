@@ -1,0 +1,91 @@
+"""The interfaces and files that a configuration expects of its host. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from typing import Any, NamedTuple
+
+from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
+from keepalive_py.config.language.diagnostics import Span
+from keepalive_py.config.model import Config
+from keepalive_py.config.schema.declarations import Keyword, keywords_of
+from keepalive_py.config.schema.value_types import Block, HostFile, HostInterface
+
+__all__ = ["Reference", "own_interfaces", "references"]
+
+
+class Reference(NamedTuple):
+    """`kind` is "interface", "file" or "script". `user` is the part of the configuration that names it.
+    `lack` says why the host cannot provide it; "" if it can."""
+
+    kind: str
+    name: str
+    user: str
+    where: Span | None = None
+    lack: str = ""
+
+
+def references(config: Config) -> Iterator[Reference]:
+    """Yield each use of an interface or a file. Keys and passwords have diagnostics of their own."""
+    places = {f"vrrp_instance {name}": each.where for name, each in config.vrrp_instances.items()}
+    for name, user in used_interfaces(config):
+        yield Reference("interface", name, user, places.get(user.partition(",")[0]))
+    for delay in config.link_delays:
+        yield Reference("interface", delay.interface, "interface_up_down_delays")
+    for file in config.track_files.values():
+        if file.init_value is None:
+            yield Reference("file", file.path, f"track_file {file.name} without init_file", file.where)
+    for block in (config.ssl, *(each for blocks in config.extensions.values() for each in blocks)):
+        yield from _declared(block) if block else ()
+    for check in (each for vs in config.virtual_servers for rs in vs.real_servers for each in rs.checks):
+        yield from _declared(check)
+    if "dpvs" not in config.extensions and config.global_defs.net_namespace_ipvs is None:
+        yield from _of_dataplane(config)
+
+
+def _of_dataplane(config: Config) -> Iterator[Reference]:
+    if (daemon := config.global_defs.lvs_sync_daemon) is not None:
+        yield Reference("interface", daemon.interface, "lvs_sync_daemon")
+    for each in config.vrrp_instances.values():
+        if each.sync_daemon_interface:
+            yield Reference("interface", each.sync_daemon_interface, "lvs_sync_daemon_interface", each.where)
+    for vs in config.virtual_servers:
+        if vs.vip_device:
+            yield Reference("interface", vs.vip_device, "vip_bind_dev", vs.where)
+    for name, group in config.local_address_groups.items():
+        for span in group.addresses:
+            yield Reference("interface", getattr(span, "interface", ""), f"local_address_group {name}")
+    blocks: tuple[Any, ...] = config.extensions.get("flowtable", ())
+    yield from (Reference("interface", name, "flowtable") for block in blocks for name in block.interfaces)
+
+
+def _declared(block: Any) -> Iterator[Reference]:
+    for keyword in _referring(block.__class__):
+        if value := getattr(block, keyword.into, None):
+            for each in value if keyword.repeated else (value,):
+                if isinstance(keyword.kind, Block):
+                    yield from _declared(each)
+                else:
+                    kind = "file" if isinstance(keyword.kind, HostFile) else "interface"
+                    yield Reference(kind, each, keyword.name, getattr(block, "where", None))
+
+
+@cache
+def _referring(block: type) -> tuple[Keyword, ...]:
+    return tuple(
+        each
+        for each in keywords_of(block)
+        if isinstance(each.kind, HostFile | HostInterface)
+        or (isinstance(each.kind, Block) and _referring(each.kind.block))
+    )
+
+
+def own_interfaces(config: Config) -> Iterator[str]:
+    """Yield the interfaces that the daemon creates."""
+    for instance in config.vrrp_instances.values():
+        if link := instance.virtual_mac or instance.ipvlan:
+            yield link.interface or f"vrrp.{instance.virtual_router_id}"
+    announcers: tuple[Any, ...] = config.extensions.get("bgp_announcer", ())
+    for block in announcers:
+        yield from (block.interface, block.drain_interface, block.not_announced_interface)

@@ -1,0 +1,42 @@
+"""What a reload would do, as JSON values."""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Final
+
+from keepalive_py.config.tools.diff import diff
+from keepalive_py.config.tools.render import as_json
+from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.reload_checks import PendingReload, Verdict, new_warnings
+
+__all__ = ["MAX_SHOWN", "describe", "pending_json"]
+
+MAX_SHOWN: Final = 1000  # changes and diagnostics in an answer
+
+Json = dict[str, Any]
+
+
+def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Verdict) -> Json:
+    changes = diff(running.config, new.config) if running and running.config and new.config else ()
+    return {
+        "digest": new.capture.digest,
+        "files": list(map(os.path.abspath, new.files)),
+        "diagnostics": [as_json(diagnostic) for diagnostic in new.diagnostics[:MAX_SHOWN]],
+        "warnings": new_warnings(running, new)[:MAX_SHOWN],
+        "refused": None if verdict.pending else verdict.refusal or None,
+        "remedy": verdict.remedy,
+        "pending_confirmation": verdict.pending and pending_json(verdict.pending),
+        "changes": list(map(str, changes[:MAX_SHOWN])),
+    }
+
+
+def pending_json(pending: PendingReload) -> Json:
+    removals = pending.removals
+    return {
+        "digest": pending.digest,
+        "limit_percent": pending.limit,
+        "removed_percent": round(removals.share, 1),
+        "services": {"removed": removals.services, "of": removals.of_services},
+        "servers": {"removed": removals.servers, "of": removals.of_servers},
+    }

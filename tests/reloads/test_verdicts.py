@@ -1,0 +1,63 @@
+"""The laws of a reload's verdict, and the playbook that relies on it."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+TESTS = Path(__file__).resolve().parents[1]
+
+
+def test_slips_are_reported_and_deliberate_edits_are_applied():
+    if os.geteuid() != 0:
+        pytest.skip("lacking: root")
+    command = [sys.executable, "-m", "lab.verdict_laws", "--every", "19"]
+    done = subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=900, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "slip: refused" in done.stdout
+    assert "edit: applied" in done.stdout
+
+
+def test_the_playbook_deploys_a_file_and_stops_at_a_bad_one(tmp_path):
+    config, control = tmp_path / "keepalived.conf", tmp_path / "control"
+    environment = {
+        **os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "LC_ALL": "C.UTF-8",
+        "KEEPALIVE_CONTROL": str(control), "HOME": str(tmp_path),
+        "ANSIBLE_REMOTE_TEMP": str(tmp_path / "remote"),
+    }  # fmt: skip
+
+    def run(*words):
+        return subprocess.run(
+            words, env=environment, input="", capture_output=True, text=True, timeout=300, check=False
+        )
+
+    def play(**values):
+        values |= {"config_file": str(config), "ansible_python_interpreter": "/usr/bin/python3"}
+        playbook = TESTS.parent / "examples/ansible/deploy.yml"
+        return run("ansible-playbook", "-i", "localhost,", "-c", "local", "-e", json.dumps(values), playbook)
+
+    config.write_text("# nothing yet\n")
+    options = (
+        f"-n -G --dataplane memory -f {config} --control {control} -p {tmp_path}/pid -c {tmp_path}/checks"
+    )
+    with subprocess.Popen(["keepalive-py", *options.split()], env=environment) as daemon:
+        try:
+            deadline = time.monotonic() + 120
+            while run("keepalive-ctl", "config", "status").returncode:
+                assert daemon.poll() is None
+                assert time.monotonic() < deadline
+            good = play(web_servers=["127.0.0.11"])
+            assert good.returncode == 0, good.stdout + good.stderr
+            assert "+ virtual_server 192.0.2.10 80" in good.stdout
+            bad = play(web_servers=["127.0.0.12"], connect_timeout="500 ms")
+            assert bad.returncode == 2
+            assert "`connect_timeout` ignores `ms`" in bad.stdout
+            assert "127.0.0.11" in config.read_text()
+            assert "127.0.0.11" in run("keepalive-ctl", "servers").stdout
+            assert run("keepalive-ctl", "config", "status").returncode == 0
+        finally:
+            daemon.terminate()
