@@ -24,6 +24,7 @@ class Reference(NamedTuple):
     user: str
     where: Span | None = None
     lack: str = ""
+    is_optional: bool = False
 
 
 def references(config: Config) -> Iterator[Reference]:
@@ -34,8 +35,8 @@ def references(config: Config) -> Iterator[Reference]:
     for delay in config.link_delays:
         yield Reference("interface", delay.interface, "interface_up_down_delays")
     for file in config.track_files.values():
-        if file.init_value is None:
-            yield Reference("file", file.path, f"track_file {file.name} without init_file", file.where)
+        user = f"track_file {file.name} without init_file"
+        yield Reference("file", file.path, user, file.where, is_optional=file.init_value is not None)
     for block in (config.ssl, *(each for blocks in config.extensions.values() for each in blocks)):
         yield from _declared(block) if block else ()
     for check in (each for vs in config.virtual_servers for rs in vs.real_servers for each in rs.checks):

@@ -18,7 +18,7 @@ from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Family, Protocol
 from keepalive_py.system import upgrade
 from lab import firewall
-from lab.chain import CLIENT, PORT, VIP, VIP2, ask, both, service
+from lab.chain import CLIENT, POOLS, PORT, VIP, VIP2, ask, both, service
 from lab.site import doctor
 
 NUMBERS = range(16, 32)
@@ -104,7 +104,8 @@ def test_lists_admit_and_bar_clients_of_both_families(chain):
     refused = chain.daemon.status()["refused_packets"]
     assert [bool(each) for each in refused.values()] == [True] * 4, refused
     assert "packets refused" in chain.ctl("status")
-    chain.run(group("allow"), group("deny"), *blocks)
+    chain.daemon.config.write_text(POOLS + "".join((group("allow"), group("deny"), *blocks)))
+    chain.ctl("reload", "--confirm")
     expect(chain, NUMBERS, VIP[4])
     assert "keepalive_py_access" not in firewall.tables(chain.node)
 

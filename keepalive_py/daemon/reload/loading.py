@@ -291,7 +291,7 @@ def check_references(loaded: LoadedConfig) -> LoadedConfig:
 
     def lack(each: Reference) -> str:
         if each.kind == "file":
-            return "" if os.path.exists(each.name) else "does not exist"
+            return "" if each.is_optional or os.path.exists(each.name) else "does not exist"
         is_allowed = each.name in present or config.global_defs.dynamic_interfaces
         return "" if is_allowed else "does not exist; `dynamic_interfaces` allows for one that comes later"
 
