@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
 from keepalive_py.config.language.diagnostics import Span
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.schema.declarations import Keyword, keywords_of
 from keepalive_py.config.schema.value_types import Block, HostFile, HostInterface
 
@@ -16,7 +16,7 @@ __all__ = ["Reference", "own_interfaces", "references"]
 
 
 class Reference(NamedTuple):
-    """`kind` is "interface", "file" or "script". `user` is the part of the configuration that names it.
+    """`kind` is "interface", "file", "script" or "account". `user` is the block or keyword that names it.
     `lack` says why the host cannot provide it; "" if it can."""
 
     kind: str
@@ -32,6 +32,8 @@ def references(config: Config) -> Iterator[Reference]:
     places = {f"vrrp_instance {name}": each.where for name, each in config.vrrp_instances.items()}
     for name, user in used_interfaces(config):
         yield Reference("interface", name, user, places.get(user.partition(",")[0]))
+    if (default := config.global_defs.default_interface) != GlobalDefs().default_interface:
+        yield Reference("interface", default, "default_interface")
     for delay in config.link_delays:
         yield Reference("interface", delay.interface, "interface_up_down_delays")
     for file in config.track_files.values():

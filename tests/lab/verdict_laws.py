@@ -28,11 +28,12 @@ from keepalive_py.cli import ctl
 from keepalive_py.config.secret import Secret
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load, read
+from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.testing import VirtualClock, run_daemon
 from lab.reloads.cases import CASES
 from lab.reloads.configurations import compose
-from lab.reloads.network import CONFIG, LAB, become_host, make_certificates, run
+from lab.reloads.network import CONFIG, HOLDERS, LAB, become_host, make_certificates, run
 
 NEW = LAB / "new.conf"
 PARSER = ctl.argument_parser("config")
@@ -79,7 +80,8 @@ def deliberate_edits(text):
     yield "a server less", SERVER.sub("", text, count=1)
     yield "no servers", SERVER.sub("", text)
     yield "weight 0", SERVER.sub(lambda found: re.sub(r"\bweight \d+", "weight 0", found[0], count=1), text)
-    yield "no addresses", re.sub(r"(?m)^(\s*virtual_ipaddress\s*\{)[^{}]*\n(\s*\})", r"\1\n\2", text)
+    # An instance without its IPv6 addresses is one of IPv4, and may collide with another.
+    yield "no addresses", re.sub(r"(?m)^(\s*virtual_ipaddress\s*\{)[^{}:]*\n(\s*\})", r"\1\n\2", text)
     yield (
         "an address more",
         re.sub(r"(?m)^(\s*virtual_ipaddress\s*\{\s*\n)(?=\s*\d+\.)", r"\1 192.0.2.77\n", text, count=1),
@@ -110,7 +112,8 @@ class Trials:
             reloader = lb.runtime.reloader
 
             def load_on_host():
-                loaded = lb.host.confine(load(Options(config_file=str(CONFIG))))
+                loaded = load(Options(config_file=str(CONFIG)))
+                loaded = replace(loaded, config=lb.host.confine(loaded).config)
                 reloader.load_config = lambda *_, **__: loaded
                 return loaded
 
@@ -189,7 +192,8 @@ def settings(lines):
 
 def is_as_written(before, after, old, word):
     """Tell whether the slip is a free text or a valid value, and runs so. A lost interface or file is not."""
-    is_of_host = old in dict(socket.if_nameindex()).values() or (old.startswith("/") and os.path.isfile(old))
+    interfaces = {name for _, name in socket.if_nameindex()} - {*HOLDERS}  # the announcer creates its own
+    is_of_host = old in interfaces or (old.startswith("/") and os.path.isfile(old))
     word = re.sub(r"(?<=\.)\d+-250$", "250", word)  # the last address of a range
     return not is_of_host and shown(after).count(word) > shown(before).count(word)
 

@@ -299,9 +299,13 @@ def check_references(loaded: LoadedConfig) -> LoadedConfig:
     return dataclasses.replace(loaded, references=(*loaded.references, *found))
 
 
-def script_references(vetting: ScriptChecker) -> tuple[Reference, ...]:
+def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Reference, ...]:
     """Return each program once for each account: an unknown account keeps it from running too."""
     found = {}
+    if defs.script_user is not None:
+        name = ":".join(filter(None, (defs.script_user, defs.script_group)))
+        lack = "does not exist" if vetting.policy.unknown_user else ""
+        found[""] = Reference("account", name, "script_user", lack=lack)
     for script, decision in vetting.known.items():
         account = ":".join(filter(None, (script.user, script.group)))
         name = f"{script.argv[0]} as {account}" if account else script.argv[0]
@@ -387,7 +391,7 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
         known=loaded.known,
         left_out=tuple(vetting.problems()),
         refused_scripts=vetting.refused(),
-        references=script_references(vetting),
+        references=script_references(vetting, config.global_defs),
     )
 
 

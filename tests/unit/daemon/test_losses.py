@@ -77,6 +77,7 @@ def test_an_error_that_loses_nothing_is_refused_only_with_strict(refusal, edit):
         ("advert_int 1", "advert_int 0.5", "rounded"),
         ("interface lo", "interface ol", "Line 4) the interface ol"),
         ("/24", "/24 dev ol", "the interface ol"),
+        ("router_id a", "script_user nonexistent", "the account nonexistent"),
         ("retry 2", "bind_if ol", "the interface ol (bind_if)"),
         ("weight 3", "notify_up /nonexistent", "the script /nonexistent cannot run"),
         ("global_defs", "SSL {\nca /nonexistent\n}\nglobal_defs", "the file /nonexistent"),
