@@ -41,10 +41,12 @@ def without_indexes(summary: str) -> str:
 
 
 def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
-    """Replace "and 7 more" by what it stands for, where the number does not matter."""
+    """Replace "and 7 more" by what it stands for, if all are known or their number does not matter."""
     for diagnostic in (each for each in diagnostics if each.is_loss):
         omitted = [each for each in diagnostic.omitted if each.is_loss]
-        if 0 < len(diagnostic.omitted) < MAX_OMITTED and all(each.may_recur for each in omitted):
+        is_whole = diagnostic.summary.startswith(f"and {len(diagnostic.omitted)} more")
+        may_recur = 0 < len(diagnostic.omitted) < MAX_OMITTED and all(each.may_recur for each in omitted)
+        if is_whole or may_recur:
             yield from omitted
         else:
             yield diagnostic

@@ -110,6 +110,12 @@ def test_what_the_running_file_names_may_be_missing(refusal):
     assert refusal(text, text.replace("/24", "/24 dev gone")) == ""
 
 
+def test_one_of_many_blocks_with_a_loss_may_go(refusal):
+    block = "vrrp_instance V{0} {{\ninterface lo\nvirtual_router_id {0}\nadvert_int 1.5\n}}\n"
+    blocks = list(map(block.format, range(1, 60)))
+    assert refusal("".join(blocks), "".join(blocks[1:])) == ""
+
+
 def test_a_new_kind_of_warning_is_a_loss():
     assert Diagnostic(Severity.WARNING, "unheard-of", "").is_loss
 
