@@ -193,7 +193,8 @@ def settings(lines):
 def is_as_written(before, after, old, word):
     """Tell whether the slip is a free text or a valid value, and runs so. A lost interface or file is not."""
     interfaces = {name for _, name in socket.if_nameindex()} - {*HOLDERS}  # the announcer creates its own
-    is_of_host = old in interfaces or (old.startswith("/") and os.path.isfile(old))
+    is_input = old.startswith("/") and os.path.isfile(old) and old != str(CONFIG)  # a rollout creates that
+    is_of_host = old in interfaces or is_input
     word = re.sub(r"(?<=\.)\d+-250$", "250", word)  # the last address of a range
     return not is_of_host and shown(after).count(word) > shown(before).count(word)
 
