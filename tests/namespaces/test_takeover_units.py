@@ -60,6 +60,7 @@ ExecStart=
 ExecStart=/usr/sbin/keepalived -D $KEEPALIVED_OPTIONS
 ExecStopPost=/bin/sh -c 'echo stop >>/run/hooks'
 """
+SLOPPY = "nonsense 1; authentication { auth_type PASS; auth_pass longer-than-eight }"
 OTHER = "[Service]\nExecStart=/bin/sleep 1000\n"
 
 
@@ -117,18 +118,20 @@ def test_options_environment_hooks_and_bound_units_of_a_unit_like_that_of_rhel(n
     node.write("/etc/systemd/system/keepalived.service.d/override.conf", OVERRIDE)
     bound = "[Unit]\nBindsTo=keepalived.service\nAfter=keepalived.service\n"
     node.write("/etc/systemd/system/other.service", bound + OTHER)
-    node.write("/etc/sysconfig/keepalived", "KEEPALIVED_OPTIONS='-P -f /opt/5%.conf'\nKEY='a \"$b\" \\ %c'\n")
+    node.write(
+        "/etc/sysconfig/keepalived", "KEEPALIVED_OPTIONS='-P -f /opt/lb.conf -i 5%z'\nKEY='a \"$b\" \\ %c'\n"
+    )
     node.script("check", """[ "$KEY $ROLE" = 'a "$b" \\ %c first' ]""")
     node.script("reader", "while read line <$1; do :; done")
     fifo = f"global_defs {{ vrrp_notify_fifo /run/fifo; vrrp_notify_fifo_script {ETC}/reader }}; "
-    node.configure(fifo + tracked() + instance(100, TRACK))
-    node.shell(f"mv {FILE} /opt/5%.conf; systemctl daemon-reload; systemctl enable keepalived")
+    node.configure(fifo + tracked() + instance(100, f"{TRACK}; {SLOPPY}"))
+    node.shell(f"mv {FILE} /opt/lb.conf; systemctl daemon-reload; systemctl enable keepalived")
     node.shell("systemctl start other")
     node.wait(MASTER)
     files, other = node.shell(FILES), node.shell("systemctl show -p MainPID other")
 
     listed = node.shell("keepalive-ctl takeover --dry-run")
-    assert "--log-detail --vrrp --use-file=/opt/5%.conf" in listed
+    assert "--log-detail --vrrp --use-file=/opt/lb.conf --config-id=5%z" in listed
     assert "gets KEY, ROLE" in listed
     assert (node.shell(FILES), node.runs_ours()) == (files, False)
 
@@ -177,6 +180,8 @@ def test_a_takeover_that_would_change_the_node_goes_back(node):
     node.write("/etc/default/keepalived", "DAEMON_ARGS=--use-file=/nowhere")
     assert node.call("keepalive-ctl takeover --back")[0] == 1
     assert (node.shell(FILES), node.runs_ours()) == (files, True)
+    node.configure(instance(100, "notify_retry 3"))
+    assert "Unknown keyword 'notify_retry'" in node.call("keepalive-ctl takeover --back --dry-run")[1]
 
 
 STOPS = (

@@ -12,7 +12,9 @@ from keepalive_py.cli.takeover.replacement import replace
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--back", action="store_true", help="return to keepalived")
     parser.add_argument("--dry-run", action="store_true", help="list what will differ, and change nothing")
-    parser.add_argument("--force", action="store_true", help="stay even if table or trackers differ")
+    parser.add_argument(
+        "--force", action="store_true", help="accept differences in configuration, table or trackers"
+    )
     parser.add_argument(
         "options", nargs="*", metavar="OPTION", help="after `--`: more options for the program that starts"
     )

@@ -8,14 +8,15 @@ import re
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.cli import options as command_line
 from keepalive_py.cli.client import VARIABLE as CONTROL_VARIABLE
+from keepalive_py.cli.config_test import DIALECT_NOTES
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.takeover.baseline import Baseline
+from keepalive_py.cli.takeover.baseline import FORCE_HINT, Baseline
 from keepalive_py.cli.takeover.programs import (
     KEEPALIVE_PY,
     KEEPALIVED_PROGRAM,
@@ -27,20 +28,26 @@ from keepalive_py.cli.takeover.programs import (
 )
 from keepalive_py.cli.takeover.unit_files import ENVIRONMENT, HOOKS, SETTINGS, START, Unit, carried_files
 from keepalive_py.cli.takeover.unit_switch import UnitSwitch, replaced_unit
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.paths import control_name, paths
+from keepalive_py.daemon.paths import RUN_DIR, control_name, paths
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.notify.script_text import addresses_keepalived, all_scripts, find_places, uses_its_program
+from keepalive_py.notify.script_text import (
+    addresses_keepalived,
+    all_scripts,
+    find_places,
+    is_read_only,
+    uses_its_program,
+)
 from keepalive_py.system.subprocesses import script_environment
 
 __all__ = ["Preparation"]
 
-# Exit statuses of `keepalived -t`: no errors, or only scripts without script security. With 5 it would start
-# too, but ignore the keywords that it does not know.
-KEEPALIVED_USABLE: Final = (0, 6)
+# Exit statuses of `keepalived -t`: no errors, or only scripts without script security; lines that it ignores.
+KEEPALIVED_USABLE, KEEPALIVED_IGNORES = (0, 6), 5
 IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")  # codes of diagnostics
 # systemd sets these for each start, and the options are already on the command line.
 NOT_INHERITED: Final = re.compile(
@@ -51,10 +58,10 @@ NOT_INHERITED: Final = re.compile(
 class Preparation:
     """`units` is None without systemd, and `baseline` on the way back. Raises KeepaliveError, OSError."""
 
-    def __init__(self, old: Running, new: Program, extra: Sequence[str]) -> None:
+    def __init__(self, old: Running, new: Program, extra: Sequence[str], *, is_forced: bool) -> None:
         if pids := find_pids(new):
             raise KeepaliveError(f"{new.name} (pid {pids[0]}) runs beside {old.program.name}: stop it first")
-        self.old, self.new = old, new
+        self.old, self.new, self.is_forced = old, new, is_forced
         self.units: UnitSwitch | None = None
         self._notes: list[str] = []
         inherited = script_environment(old.environment()).items()
@@ -69,6 +76,8 @@ class Preparation:
         old, new = self.old, self.new
         ours = Unit.read(new.unit) if old.unit and new is KEEPALIVE_PY else None
         carried = new.arguments(old.words)
+        if new is KEEPALIVE_PY and is_read_only(self.environment.get("TMPDIR", "/tmp")):
+            carried.append(f"--dump-dir={RUN_DIR}")  # the comparison needs a dump
         self._arguments = [*carried, *(ours.arguments() if ours else ()), *extra]
         program = (*new.command, old.started_as()) if new is KEEPALIVE_PY else new.command
         self.command = [*program, *self._arguments]
@@ -76,7 +85,7 @@ class Preparation:
         os.chdir(old.directory)
         search_path = filter(None, (self.environment.get("PATH"), os.environ.get("PATH")))
         os.environ.update(self.environment, PATH=":".join(search_path))  # the configuration may use them
-        self.config = check_config(new, self._arguments, self.options)
+        self.config = check_config(new, self._arguments, self.options, is_forced=self.is_forced)
         if vrrp_sockets() and not self.config.vrrp_instances:
             raise KeepaliveError(f"{old.program.name} runs VRRP, and {new.name} would not with these options")
         self.control = paths(self.options, self.config.global_defs).control
@@ -163,7 +172,7 @@ class Preparation:
         return (running or self.old).readers_of({fifo.path for fifo in fifos if fifo and fifo.script})
 
 
-def check_config(new: Program, arguments: Sequence[str], options: Options) -> Config:
+def check_config(new: Program, arguments: Sequence[str], options: Options, *, is_forced: bool) -> Config:
     """Return the configuration. Raises KeepaliveError if the program cannot run it."""
     loaded = load(options)
     if loaded.config is None or loaded.lacks_a_file:
@@ -187,6 +196,20 @@ def check_config(new: Program, arguments: Sequence[str], options: Options) -> Co
                 "`lvs_flush` would empty the table at the start of keepalived: remove it first"
             )
         done = subprocess.run([*new.command, *arguments, "--config-test"], capture_output=True, text=True)
-        if done.returncode not in KEEPALIVED_USABLE:
-            raise KeepaliveError(f"keepalived has errors in its configuration:\n{done.stderr.strip()}")
+        is_alike = done.returncode == KEEPALIVED_IGNORES and are_known(done.stderr, loaded.diagnostics)
+        if not (done.returncode in KEEPALIVED_USABLE or is_alike or is_forced):
+            errors = done.stderr.strip()
+            raise KeepaliveError(f"keepalived has errors in its configuration; {FORCE_HINT}:\n{errors}")
     return loaded.config
+
+
+def are_known(complaints: str, diagnostics: Iterable[Diagnostic]) -> bool:
+    """Return whether keepalived objects only to lines that are wrong here too, so that it loses nothing."""
+    wrong = {
+        (file, str(each.subject.line))
+        for diagnostic in diagnostics
+        for each in (diagnostic, *diagnostic.omitted)
+        if each.subject and each.code not in DIALECT_NOTES
+        for file in ("", each.subject.file)
+    }
+    return wrong.issuperset(re.findall(r"(?m)^\((?:(.+?): )?Line (\d+)\)", complaints))

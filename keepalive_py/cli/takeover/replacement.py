@@ -36,7 +36,7 @@ def replace(
 
     `extra` are more options for `new`. Raises KeepaliveError and OSError, after everything was undone."""
     step("Checking the configuration")
-    plan = Preparation(old, new, extra)
+    plan = Preparation(old, new, extra, is_forced=is_forced)
     for line in plan.differences():
         step(f"  {line}")
     if plan.baseline and (lost := plan.baseline.lost()) and not is_forced:
@@ -52,7 +52,7 @@ def replace(
             readers = plan.fifo_readers()
             files = pause_old(plan, readers, bridge, undo)
             try:
-                try_new(plan, bridge, undo, is_forced=is_forced)
+                try_new(plan, bridge, undo)
             finally:
                 for number in (signal.SIGINT, signal.SIGTERM):  # both ways must reach their end
                     signal.signal(number, lambda *_: None)
@@ -91,7 +91,7 @@ def pause_old(
     return move_pid_files(old, undo)
 
 
-def try_new(plan: Preparation, bridge: VrrpBridge, undo: contextlib.ExitStack, *, is_forced: bool) -> None:
+def try_new(plan: Preparation, bridge: VrrpBridge, undo: contextlib.ExitStack) -> None:
     step(f"Starting {plan.new.name}")
     undo.callback(kill_new, plan, plan.fifo_readers())
     if plan.units:
@@ -102,7 +102,7 @@ def try_new(plan: Preparation, bridge: VrrpBridge, undo: contextlib.ExitStack, *
     if bridge.masters:
         step("Waiting until it is master of the virtual addresses")
         bridge.wait_replaced()
-    if plan.baseline and not is_forced:
+    if plan.baseline and not plan.is_forced:
         step("Comparing addresses, table and trackers")
         plan.baseline.compare(find_running(plan.new), plan.control)
 
