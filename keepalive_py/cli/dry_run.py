@@ -15,6 +15,8 @@ from keepalive_py.dataplane import IPVS, NFTABLES, agent_of, choose
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
 from keepalive_py.diagnosis.services import services_of
+from keepalive_py.dataplane.capabilities import Capabilities
+from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
@@ -94,6 +96,7 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
             dataplane=dataplane.name,
         )
         unmet = await dataplane.unmet_requirements(want)
+        unmet = unmet or await Capabilities(forwarder_of(dataplane)).find_harms(config)
         return diff(want, have, owned=frozenset()), unmet + nat_requirements(config, dataplane.name)
     finally:
         await dataplane.close()

@@ -45,6 +45,7 @@ from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.dataplane.access.component import AccessLists
+from keepalive_py.dataplane.capabilities import REPLICATION, Capabilities
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
@@ -113,7 +114,8 @@ class Assembly:
         )
         writer = balancer.writer
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
-        self._settings = KernelSettings(dataplane, state)
+        capabilities = Capabilities(forwarder := forwarder_of(dataplane))
+        self._settings = KernelSettings(dataplane, state, capabilities)
         self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
         requests = ConfigRequests(reloader)
 
@@ -143,9 +145,9 @@ class Assembly:
         self._holders = announcer, vrrp, bound
 
         # The clients.
-        access = AccessLists(writer, source.fwmarks)
+        access = AccessLists(writer, source.fwmarks, capabilities)
         balancer.desired.withheld = access.withheld
-        relay = Relay(dataplane.name)
+        relay = Relay(dataplane.name, capabilities)
         observer = Observer(
             host.create_client_source(dataplane.name, relay, balancer.flow_expiry.reschedule_syns),
             Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
@@ -153,7 +155,7 @@ class Assembly:
         )
 
         # The cluster.
-        replicator = SessionReplicator(forwarder_of(dataplane), state)
+        replicator = SessionReplicator(forwarder, state, lambda: capabilities.lack(REPLICATION))
         description = NodeDescription(
             lambda: balancer.services, node.addresses, lambda: replicator.published_address, requests
         )
@@ -184,20 +186,21 @@ class Assembly:
         components: list[Component] = [
             basic.keeper,  # first: new files get the new umask
             node,
+            capabilities,  # before all that ask it
             self._claim,
             self._settings,
             FormerDataplane(dataplane, state),
             access,
             relay,
             observer,  # before the announcer and VRRP, which bring clients
-            NftablesOptions(dataplane.name),
+            NftablesOptions(capabilities),
             SessionRules(dataplane, source.fwmarks),
             Leftovers(writer, balances=options.serve_checkers),
-            TableSizes(dataplane.name),
+            TableSizes(forwarder),
             # Before the announcer, which may wait for a drain: it decides what is checked.
             HaSuspend(balancer, host.open_rtnetlink),
             modules,  # before the announcer, which asks for their state
-            OptionInserter(forwarder_of(dataplane), state),
+            OptionInserter(forwarder, state, capabilities),
             PatchedKernel(dataplane),
             replicator,  # before the announcer: a node needs its copies before it gets traffic
             diagnosis,  # before the announcer and VRRP, which follow its verdict

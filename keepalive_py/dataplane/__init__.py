@@ -3,6 +3,7 @@
 | module | content |
 |---|---|
 | `interface` | the interface of all dataplanes: read the table, apply steps, count, flush |
+| `capabilities`, `table_limits` | what this kernel and dataplane can do |
 | `ipvs`, `ipvs_socket` | IPVS, over generic netlink |
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark`, `fwmark_table` | a `layer` around `fullnat.snat`: groups served by fwmark (`nftables_ipvs`) |

@@ -11,6 +11,7 @@ from keepalive_py import dataclasses
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataplane import nftables
+from keepalive_py.dataplane.capabilities import SYNC_DAEMON, TIMEOUTS, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import sysctls
@@ -39,7 +40,10 @@ class KernelSettings(Component):
 
     name = "kernel settings"
 
-    def __init__(self, dataplane: Dataplane, state: StateDirectory) -> None:
+    def __init__(
+        self, dataplane: Dataplane, state: StateDirectory, capabilities: Capabilities | None = None
+    ) -> None:
+        self._capabilities = capabilities or Capabilities()
         self.dataplane = dataplane
         self._state = state
         self._saved: Json | None = None
@@ -54,7 +58,8 @@ class KernelSettings(Component):
     async def configure(self, config: Config) -> None:
         self._load()
         self._sysctls.namespace = config.global_defs.net_namespace_ipvs
-        timeouts, daemon = config.global_defs.lvs_timeouts, sync_daemon_of(config)
+        timeouts = None if self._capabilities.lack(TIMEOUTS) else config.global_defs.lvs_timeouts
+        daemon = None if self._capabilities.lack(SYNC_DAEMON) else sync_daemon_of(config)
         # Those of the nftables dataplane are sysctls, which the host may apply again.
         every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == nftables.NAME else None
         await self._timeouts.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
@@ -140,6 +145,8 @@ class KernelSettings(Component):
 
     def _sync_sysctls(self) -> dict[str, str]:
         """Replace the kernel's defaults. Values that an operator has set stay."""
+        if not all(self._sysctls.original(name) for name, _, _ in SYNC_SYSCTLS):  # they only work together
+            return {}
         return {name: ours for name, default, ours in SYNC_SYSCTLS if self._sysctls.original(name) == default}
 
 

@@ -17,6 +17,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import IPVS, NFTABLES
+from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in, thread_net
@@ -48,16 +49,21 @@ def settings_for(count: int) -> dict[str, int]:
     return {LIMIT: 2 * count, BUCKETS: 1 << (2 * count - 1).bit_length()}
 
 
-def find_problems(sizes: Sizes, expected: int) -> Iterator[Problem]:
+def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterator[Problem]:
     count = max(expected, sizes.ipvs_sessions)
     if sizes.ipvs_buckets and count > MAX_LOAD * sizes.ipvs_buckets:
         bits = max(20, (count - 1).bit_length())
+        change = (
+            f"build the kernel with CONFIG_IP_VS_TAB_BITS={bits}"
+            if forwarder == PATCHED
+            else f"put `options ip_vs conn_tab_bits={bits}` into /etc/modprobe.d/ip_vs.conf, or"
+            f" ip_vs.conn_tab_bits={bits} on the kernel's command line"
+        )
         yield Problem(
             "ipvs_table_small",
             "the hash table of IPVS is too small, which slows down every packet",
             evidence=f"{sizes.ipvs_buckets} buckets for {count} sessions",
-            remedy=f"put `options ip_vs conn_tab_bits={bits}` into /etc/modprobe.d/ip_vs.conf, or"
-            f" ip_vs.conn_tab_bits={bits} on the kernel's command line; then drain the node and reboot it",
+            remedy=f"{change}; then drain the node and reboot it",
         )
     count = max(expected, sizes.tracked)
     if sizes.limit and (sizes.limit < expected or count > MAX_LOAD * sizes.buckets):
@@ -95,7 +101,7 @@ def read_sizes(*, in_ipvs: bool) -> Sizes:
 
 
 class TableSizes(Component):
-    """The component. `dataplane` is the name of the dataplane."""
+    """The component. `dataplane` is what `forwarder_of` returns."""
 
     name = "table sizes"
 
@@ -106,7 +112,7 @@ class TableSizes(Component):
     async def configure(self, config: Config) -> None:
         what = "cannot read the sizes of the connection tables"
         check, failure = partial(self._check, config), Problem("diagnosis_failed", what)
-        if self._dataplane not in (IPVS, NFTABLES) or not config.virtual_servers:
+        if self._dataplane not in (IPVS, NFTABLES, PATCHED) or not config.virtual_servers:
             await self._condition.end()
         elif config.global_defs.expected_sessions:
             await self._condition.keep(check, failure, every=CHECK_INTERVAL)
@@ -120,8 +126,9 @@ class TableSizes(Component):
 
     async def _check(self, config: Config) -> list[Problem]:
         expected = config.global_defs.expected_sessions
-        in_ipvs = self._dataplane == IPVS
+        in_ipvs = self._dataplane != NFTABLES
         is_tracked = not in_ipvs or any(vs.local_address_group for vs in config.virtual_servers)
+        is_tracked &= self._dataplane != PATCHED
 
         def check() -> list[Problem]:
             if expected and is_tracked:
@@ -130,7 +137,9 @@ class TableSizes(Component):
             sizes = read_sizes(in_ipvs=in_ipvs)
             return list(
                 find_problems(
-                    sizes if is_tracked else Sizes(sizes.ipvs_sessions, sizes.ipvs_buckets), expected
+                    sizes if is_tracked else Sizes(sizes.ipvs_sessions, sizes.ipvs_buckets),
+                    expected,
+                    self._dataplane,
                 )
             )
 

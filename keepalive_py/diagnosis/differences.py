@@ -1,11 +1,13 @@
 """Rules of the operator that work with IPVS, but not with the nftables dataplane.
 
 IPVS takes a packet at the end of the hook `input`. The nftables dataplane takes it in `prerouting`, as a
-destination NAT, and the packet goes on through `forward`.
+destination NAT, and the packet goes on through `forward`. An IPVS with the FULLNAT patches takes it even
+earlier, before conntrack.
 """
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Iterator
 from itertools import islice
@@ -13,7 +15,7 @@ from itertools import islice
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.diagnosis.firewall import Hook, Packet, chains_at
 from keepalive_py.diagnosis.input_filters import InputFilters
-from keepalive_py.diagnosis.node_checks import DNAT_PRIORITY, NodeChecks
+from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs import nft_rules
@@ -30,13 +32,14 @@ class Differences:
         self._rules: dict[tuple[Hook, Family], list[tuple[BaseChain, str, Rule]]] = {}
 
     def of(self, service: Service) -> list[Problem]:
-        if self._checks.has_ipvs:
+        if self._checks.passes_input:
             return []
         find = self._late_mark if service.address is None else self._translation
-        try:
-            return [*self._filters.bypassed(service), *islice(find(service), 1)]
-        except (KeepaliveError, OSError):  # the step of the firewall reports it
-            return []
+        problems: list[Problem] = []
+        with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall reports it
+            problems += self._filters.bypassed(service)
+            problems += islice(find(service), 1)
+        return problems
 
     def _rules_at(self, hook: Hook, family: Family) -> list[tuple[BaseChain, str, Rule]]:
         """Return the rules that a packet can reach, each with its base chain and its own."""
@@ -49,6 +52,7 @@ class Differences:
         """A connection gets one destination NAT, so one that leads to the service takes its place."""
         end = service.key.endpoint
         assert end is not None
+        dataplane = self._checks.forwarder if self._checks.is_patched else "nftables"
         for base, chain, rule in self._rules_at(Hook.PREROUTING, end.family):
             if base.is_nat and change_of(rule) is Change.DNAT:
                 is_port = nft_rules.keeps_port(rule) or not end.port or sets_value(rule, end.port.to_bytes(2))
@@ -57,7 +61,7 @@ class Differences:
                         "translated_to_service",
                         "packets that a rule translates to the service are not balanced",
                         str(service.key),
-                        f"{rule_name(base.table, chain, rule.handle)}; the dataplane is nftables",
+                        f"{rule_name(base.table, chain, rule.handle)}; the dataplane is {dataplane}",
                         "remove the rule, and add a virtual_server for the address and port that it matches",
                     )
 
@@ -65,12 +69,14 @@ class Differences:
         wanted = service.key.fwmark.to_bytes(4, sys.byteorder)
         for hook in (Hook.PREROUTING, Hook.INPUT):
             for base, chain, rule in self._rules_at(hook, service.key.family):
-                is_late = hook is Hook.INPUT or (base.priority > DNAT_PRIORITY and not base.is_nat)
+                is_late = hook is Hook.INPUT or (
+                    base.priority > self._checks.priority and (self._checks.is_patched or not base.is_nat)
+                )
                 if is_late and change_of(rule) is Change.MARK and sets_value(rule, wanted):
                     yield Problem(
                         "mark_too_late",
-                        "a rule sets the mark after the nftables dataplane has looked for it",
+                        f"a rule sets the mark after {self._checks.forwarder} has looked for it",
                         str(service.key),
                         rule_name(base.table, chain, rule.handle),
-                        "put the rule in a chain with `type filter hook prerouting priority -150`",
+                        f"put the rule in {self._checks.early_chain}",
                     )

@@ -58,12 +58,3 @@ def unforwarded_packets(family: Family) -> int:
         return int(dict(map(str.split, (thread_net() / "snmp6").read_text().splitlines()))["Ip6InAddrErrors"])
     names, values = map(str.split, (thread_net() / "snmp").read_text().splitlines()[:2])
     return int(values[names.index("InAddrErrors")])
-
-
-def has_kernel_fullnat() -> bool:
-    """Return whether IPVS has FULLNAT itself. It then takes the answers without forwarding."""
-    try:
-        with (thread_net() / "ip_vs_conn").open("rb", buffering=0) as table:
-            return b"LocalIP" in (table.read(64) or b"")
-    except FileNotFoundError:
-        return False

@@ -1,6 +1,7 @@
-"""Whether the filters at the hook `input` admit every client that the nftables dataplane serves.
+"""Whether the filters at the hook `input` admit every client that is served.
 
-Its packets do not pass that hook, so what cannot be shown to be admitted there is a problem. The addresses
+The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook.
+So what cannot be shown to be admitted there is a problem. The addresses
 are tried in ascending order: each attempt tells the next one that any of its rules would treat differently.
 """
 
@@ -15,8 +16,9 @@ from typing import Final, NamedTuple
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
 from keepalive_py.diagnosis.firewall import NEW, TO_LOCAL, Hook, Inquiry, Packet, chains_at
-from keepalive_py.diagnosis.node_checks import NodeChecks, dropped_from_outside
+from keepalive_py.diagnosis.node_checks import PATCHED_PRIORITY, NodeChecks, dropped_from_outside
 from keepalive_py.diagnosis.services import Service
+from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.iptables_legacy import input_filters
 from keepalive_py.net import Family
 from keepalive_py.problem import Problem, Severity
@@ -27,10 +29,7 @@ NO_CLIENTS: Final = {
     Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
     Family.INET6: ("::/127", "fe80::/10", "ff00::/8"),
 }
-REMEDY: Final = (
-    "admit the service in `input`; put the clients in an allow_address_group or deny_address_group of it,"
-    " or the rule in a chain with `type filter hook prerouting priority -150`; or set `bypass_input_filter`"
-)
+LISTS: Final = "the clients in an allow_address_group or deny_address_group of it, or "
 
 
 class Bar(NamedTuple):
@@ -49,28 +48,42 @@ class InputFilters:
     def bypassed(self, service: Service) -> Iterator[Problem]:
         if service.vs.bypass_input_filter or self._lists.config.global_defs.bypass_input_filter:
             return
-        request = replace(self._checks.first_packet(service), state=NEW)
         found = None
-        for bar in self._bars(service, request):
+        for bar in self._bars(service):
             found = bar if bar.is_certain else found or bar
             if bar.is_certain:
                 break
         if found is None:
             return
         what = f"clients that the firewall {'bars' if found.is_certain else 'may bar'} are served"
-        evidence = f"{found.evidence}, but the nftables dataplane does not pass `input`"
+        evidence = f"{found.evidence}, but {self._checks.forwarder} does not pass `input`"
         # A firewall that closes the port on all addresses to everybody may never have meant the service.
         is_critical = found.is_certain and not dropped_from_outside(
-            self._checks.ruleset, self._checks.host, Hook.INPUT, replace(_at_input(request), target=None)
+            self._checks.ruleset,
+            self._checks.host,
+            Hook.INPUT,
+            replace(_at_input(self._request(service)), target=None),
         )
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
-        yield Problem("filter_bypassed", what, str(service.key), evidence, REMEDY, severity)
+        lists = "" if self._checks.is_patched else LISTS
+        remedy = (
+            f"admit the service in `input`; put {lists}the rule in {self._checks.early_chain};"
+            " or set `bypass_input_filter`"
+        )
+        yield Problem("filter_bypassed", what, str(service.key), evidence, remedy, severity)
 
-    def _bars(self, service: Service, request: Packet) -> Iterator[Bar]:
-        family, attempts = request.family, 0
+    def _request(self, service: Service) -> Packet:
+        return replace(self._checks.first_packet(service), state=NEW)
+
+    def _bars(self, service: Service) -> Iterator[Bar]:
+        family, attempts = service.key.family, 0
         yield from (
             Bar(f"iptables-legacy filters INPUT in the table {name}") for name in self._legacy(family)
         )
+        try:
+            request = self._request(service)
+        except FeatureMissing:  # no nftables
+            return
         if not any(chains_at(self._checks.ruleset, Hook.INPUT, request)):
             return
         spans = self._clients(service)
@@ -86,7 +99,7 @@ class InputFilters:
                     yield Bar("the firewall tells too many clients apart to try them all")
                     return
                 packet = replace(request, source=client, incoming=(link.ifindex, link.name))
-                yield from _try(inquiry, service, packet, f"{client} on {link.name}")
+                yield from _try(inquiry, service, packet, f"{client} on {link.name}", self._checks.is_patched)
                 if not inquiry.has_read_interface:
                     break
             number = inquiry.next_source
@@ -103,12 +116,15 @@ def _at_input(packet: Packet) -> Packet:
     return replace(packet, status=0, target_type=TO_LOCAL)
 
 
-def _try(inquiry: Inquiry, service: Service, packet: Packet, client: str) -> Iterator[Bar]:
+def _try(inquiry: Inquiry, service: Service, packet: Packet, client: str, is_patched: bool) -> Iterator[Bar]:
     if not (rule := inquiry.possible_drop(Hook.INPUT, _at_input(packet))):
         return
     ends = (server.endpoint for server in service.servers)
     onward = (replace(packet, target=end.address, target_port=end.port or packet.target_port) for end in ends)
-    if inquiry.drop(Hook.PREROUTING, packet) or all(inquiry.drop(Hook.FORWARD, each) for each in onward):
+    if is_patched:
+        if inquiry.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
+            return
+    elif inquiry.drop(Hook.PREROUTING, packet) or all(inquiry.drop(Hook.FORWARD, each) for each in onward):
         return
     drop = inquiry.drop(Hook.INPUT, _at_input(packet))
     yield Bar(f"{drop.rule} bars {client}", is_certain=True) if drop else Bar(f"{rule} may bar {client}")

@@ -19,7 +19,7 @@ from keepalive_py.dataplane.fullnat.sysctl import (
 )
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
-from keepalive_py.diagnosis.host import has_kernel_fullnat, sysctl_command
+from keepalive_py.diagnosis.host import sysctl_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
 from keepalive_py.errors import KeepaliveError
@@ -29,9 +29,11 @@ from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.net import Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.kernel import has_kernel_fullnat
 
 IPVS_PRIORITY: Final = 99  # of its hooks at input and forward
 DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
+PATCHED_PRIORITY: Final = -201  # of an IPVS with the FULLNAT patches at prerouting
 SYN, SYN_ACK = 0x02, 0x12
 SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
@@ -51,8 +53,13 @@ class NodeChecks:
         self.host = Host()
         self.managed = ManagedAddresses(config)
         self.has_ipvs = dataplane == "ipvs"
+        self.is_patched = self.has_ipvs and has_kernel_fullnat()
+        self.passes_input = self.has_ipvs and not self.is_patched
+        self.priority = (
+            PATCHED_PRIORITY if self.is_patched else IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY
+        )
         self._dataplane = dataplane
-        self._dropped = dropped_by_vrrp(config) if self.has_ipvs else {}
+        self._dropped = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
         self._routed: tuple[Forwarding, ...] | None = None
 
@@ -65,6 +72,17 @@ class NodeChecks:
     def routed(self) -> tuple[Forwarding, ...]:
         self._routed = self._routed or routed_methods(self._dataplane)
         return self._routed
+
+    @property
+    def forwarder(self) -> str:
+        return "the FULLNAT kernel" if self.is_patched else "the nftables dataplane"
+
+    @property
+    def early_chain(self) -> str:
+        """Where a rule sees the packets of a `forwarder`, which do not pass `input`."""
+        if self.is_patched:
+            return "PREROUTING of the iptables table `raw`"
+        return "a chain with `type filter hook prerouting priority -150`"
 
     @property
     def ruleset(self) -> KernelRuleset:
@@ -91,7 +109,7 @@ class NodeChecks:
         if address in self.managed or service.vs.ha_suspend or service.vs.vip_device:
             return untested(Step.ADDRESS, f"{address} is not on this node now; another one may serve it")
         subnet = self.host.subnet_of(address)
-        if subnet is None and not self.has_ipvs:
+        if subnet is None and not self.passes_input:
             return untested(Step.ADDRESS, f"{address} has to be routed to this node")
         device = "lo" if subnet is None else shlex.quote(subnet[0].name)
         problem = Problem(
@@ -204,9 +222,8 @@ class NodeChecks:
 
     def _drops(self, ruleset: KernelRuleset, service: Service) -> Iterator[Problem]:
         key, request = service.key, self.first_packet(service)
-        for hook in (Hook.PREROUTING, Hook.INPUT) if self.has_ipvs else (Hook.PREROUTING,):
-            before = IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY
-            if drop := dropped_from_outside(ruleset, self.host, hook, request, before):
+        for hook in (Hook.PREROUTING, Hook.INPUT) if self.passes_input else (Hook.PREROUTING,):
+            if drop := dropped_from_outside(ruleset, self.host, hook, request, self.priority):
                 yield firewall_problem(drop, request, "the packets of clients", str(key))
                 return
         for server in service.servers:

@@ -21,6 +21,7 @@ from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.kernel import has_kernel_fullnat
 
 MIN_CONNECTIONS: Final = 2  # of one comparison
 IDLE_TIME: Final = 15.0  # s without them after which a server is no longer watched
@@ -60,13 +61,14 @@ class Refusals:
                 self._refused.pop(member, None)
 
     def problems(self) -> Iterator[Problem]:
+        keyword = "observe_clients" if self._refused and has_kernel_fullnat() else "redispatch"
         for (key, server), count in self._refused.items():
             yield Problem(
                 "server_refuses",
                 "the server refuses its clients, and is still in the pool",
                 f"{server} of {key}",
                 f"its last {count} handshakes were reset",
-                "start its service, check the port that clients use, or set `redispatch`",
+                f"start its service, check the port that clients use, or set `{keyword}`",
                 Severity.CRITICAL,
             )
 

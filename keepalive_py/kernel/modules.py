@@ -34,6 +34,11 @@ async def load(module: str, **tuning: int) -> None:
     await _modprobe(module)
 
 
+def may_need_loading(module: str) -> bool:
+    """Return False if the module is loaded, or if this kernel has no modules."""
+    return MODPROBE.exists() and not Path("/sys/module", module).exists()
+
+
 async def exists(module: str) -> bool:
     """Return whether modprobe knows the module. Needs no privilege."""
     try:

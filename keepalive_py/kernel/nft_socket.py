@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import re
 import socket
 from collections.abc import Callable, Iterator, Sequence
@@ -19,16 +20,33 @@ from keepalive_py.kernel.raw_tcp import attach
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
 MAX_RESTARTS = 50  # of a transaction that others keep overtaking
+MODULE = "/sys/module/nf_tables"
+
+
+class _Kernel:
+    """Each request for a missing nf_tables makes the kernel run modprobe, so the answer is kept."""
+
+    has_nftables: bool | None = None
+
+
+def forget_absence() -> None:
+    """Ask the kernel again at the next use, in case the module was installed."""
+    _Kernel.has_nftables = _Kernel.has_nftables or None
+
+
+def _note_absence() -> FeatureMissing:
+    _Kernel.has_nftables = False
+    return FeatureMissing("nf_tables", NEEDS)
 
 
 class NfTables:
     """A socket for nf_tables. `namespace` is as in `kernel.namespaces.run_in`."""
 
-    needs = NEEDS
+    needs = "a newer nf_tables, or more of its modules"
     name = ""  # of the table, if it serves one
 
     def __init__(self, namespace: str | None = None) -> None:
-        """Open the socket. Raises FeatureMissing."""
+        """Open the socket. Raises FeatureMissing, KernelError."""
         self._socket = _open(namespace)
         self.transactions = 0  # that were applied
         # Called before each transaction. If it returns True, no other may come between the two.
@@ -54,7 +72,7 @@ class NfTables:
         return {wire.text_of(each["table"]): wire.number_in(each, "flags") for each in tables}
 
     def _dump(self, request: bytes) -> list[bytes]:
-        """Return the answers to a dump, or [] if the table does not exist. Raises KernelError."""
+        """Return the answers to a dump, or [] if the table does not exist. Raises KeepaliveError."""
         sequence = self._socket.reserve(1)
         self._socket.send(wire.number_messages([request], sequence)[0])
         bodies: list[bytes] = []
@@ -63,10 +81,13 @@ class NfTables:
                 break
             if message.type == netlink.NLMSG_ERROR:
                 number = netlink.outcome(message).errno
+                if number == errno.EINVAL and not _Kernel.has_nftables and not os.path.exists(MODULE):
+                    raise _note_absence()  # nfnetlink has no such subsystem
                 if number not in (0, errno.ENOENT):
                     raise self._kernel_error("read the nf_tables table", number)
                 break
             bodies.append(bytes(message.payload[netlink.NETFILTER.size :]))
+        _Kernel.has_nftables = True
         return bodies
 
     def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
@@ -112,21 +133,23 @@ class NfTables:
 
     def _kernel_error(self, what: str, number: int) -> KernelError:
         if number == errno.ENOENT:
-            return TableMissing(what, number, "the table was removed by another program; retrying")
+            return KernelError(
+                what, number, "the table or a part of it is gone, or the kernel lacks a module"
+            )
         needs = f"needs {self.needs}"
         hints = {errno.EPERM: "needs CAP_NET_ADMIN", errno.EOPNOTSUPP: needs, errno.EAFNOSUPPORT: needs}
         return KernelError(what, number, hints.get(number, ""))
 
 
-class TableMissing(KernelError):
-    """The nf_tables table does not exist."""
+class RulesUnsupported(KernelError):
+    """The kernel cannot have these rules, so another attempt is useless."""
 
 
 class NftablesMonitor:
     """Notifies of changes that other programs make to our tables."""
 
     def __init__(self, namespace: str | None, *ours: NfTables) -> None:
-        """Subscribe to the changes. `ours` send our own requests. Raises FeatureMissing, OSError."""
+        """Subscribe to the changes. `ours` send our own requests. Raises KeepaliveError, OSError."""
         self._ours = ours
         # A large set in another table has a notification for each element.
         self._names = re.compile(b"|".join(re.escape(table.name.encode() + b"\0") for table in ours))
@@ -171,7 +194,11 @@ class NftablesMonitor:
 
 
 def _open(namespace: str | None, groups: int = 0) -> NetlinkSocket:
+    if _Kernel.has_nftables is False and not os.path.exists(MODULE):
+        raise _note_absence()
     try:
         return NetlinkSocket(NETLINK_NETFILTER, namespace, groups=groups)
     except OSError as error:
-        raise FeatureMissing("nf_tables", NEEDS) from error
+        if error.errno in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):
+            raise _note_absence() from error
+        raise KernelError("open a socket for nf_tables", error.errno or errno.EIO) from error

@@ -14,7 +14,10 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
-from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel.nft_socket import NfTables, RulesUnsupported
+
+# For an unknown expression, hook or family, and before Linux 4.1 for our registers.
+UNSUPPORTED = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ERANGE)
 
 
 @dataclass(slots=True)
@@ -62,6 +65,8 @@ class NamedTable(NfTables):
         self._compared = -1  # the generation in which the table was as wanted
         self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
         self._is_replacing = False
+        self._can_own = True
+        self._unsupported: tuple[Objects, RulesUnsupported] | None = None
         self._was_flushed = False  # another program has removed or replaced the table, at any time
 
     def exists(self) -> bool:
@@ -83,11 +88,14 @@ class NamedTable(NfTables):
     def own(self) -> bool:
         """Create the table so that only this socket can change it, and so that it ends with the socket.
         It must have an `owned_name`. Return False if the kernel cannot."""
+        if not self._can_own:
+            return False
         try:
             self.transact([*self.codec.deletion(), self.codec.creation(objects.TABLE_OWNER)])
         except KernelError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
+            self._can_own = False
             return False
         self.owner_flags = objects.TABLE_OWNER
         return True
@@ -107,7 +115,16 @@ class NamedTable(NfTables):
 
     def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
         is_replacing, self._is_replacing = self._is_replacing, False
-        super().transact(messages, commit=commit)
+        try:
+            super().transact(messages, commit=commit)
+        except KernelError as error:
+            if (
+                is_replacing and error.errno in UNSUPPORTED
+            ):  # a whole table depends on nothing that others change
+                raise RulesUnsupported(
+                    "create the nf_tables table", error.errno, f"needs {self.needs}"
+                ) from None
+            raise
         if is_replacing and commit:
             self._handle = self.read_handle() or -1
 
@@ -124,8 +141,10 @@ class NamedTable(NfTables):
 
     def repair(self) -> bool:
         """Write again what other programs have changed since `keep`, and return whether there was any. This
-        costs one request while no table changes."""
+        costs one request while no table changes. Objects that the kernel cannot have are not sent again."""
         wanted = self._wanted
+        if self._unsupported is not None and self._unsupported[0] is wanted:
+            raise self._unsupported[1].with_traceback(None)
         if not wanted.chains or (generation := self.generation()) == self._compared:
             return False
         found, old = self.listing(), replace(wanted, elements={})
@@ -135,7 +154,11 @@ class NamedTable(NfTables):
         else:
             old, messages = Objects(), self.replacement()
         messages += self.codec.changes(old, wanted)
-        self.transact(messages)
+        try:
+            self.transact(messages)
+        except RulesUnsupported as error:
+            self._unsupported = wanted, error
+            raise
         self._compared = generation + bool(messages)
         return bool(messages)
 

@@ -23,6 +23,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.keywords.clients import DIRECT, ServicePath, path_to, relayed_checks
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.dataplane import DPVS, IPVS
+from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.kernel.codecs import nft_expressions as rule
@@ -54,7 +55,8 @@ class Relay(Component):
 
     name = "relay"
 
-    def __init__(self, dataplane: str) -> None:
+    def __init__(self, dataplane: str, capabilities: Capabilities) -> None:
+        self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition, self._gaps = Condition(), Condition()
         self._paths: dict[int, ServicePath] = {}  # of checks, by their mark
@@ -89,7 +91,8 @@ class Relay(Component):
         self._gaps.set(dict.fromkeys(gaps))
         self._paths, self._families, self._is_written = paths, families, False
         self._is_apart = config.global_defs.net_namespace_ipvs is not None
-        if families and self._is_active:
+        is_impossible = any(map(self._capabilities.lack, (RELAYED_CHECKS, RELAYED_PROBES)))
+        if families and self._is_active and not is_impossible:
             await self._condition.keep(self._keep, FAILURE, every=REPAIR_INTERVAL)
         else:
             await self.close(keep_table=False)

@@ -36,6 +36,11 @@ TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
 PORT_RANGE = tuple(TRACKED.with_name(f"fullnat_lport_{end}") for end in ("min", "max"))
 
 
+def has_kernel_fullnat() -> bool:
+    """Return whether IPVS has FULLNAT itself, which needs neither forwarding nor conntrack."""
+    return PORT_RANGE[0].exists()
+
+
 def local_ports() -> int:
     """Return the number of ports of a local address. A kernel with the FULLNAT patches has its own range."""
     try:

@@ -21,6 +21,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.capabilities import TOA_INSERT, Capabilities
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.bpf import filters, programs
 from keepalive_py.kernel.namespaces import run_in
@@ -86,7 +87,10 @@ class OptionInserter(Component):
 
     name = "toa insertion"
 
-    def __init__(self, dataplane: str, state: StateDirectory) -> None:
+    def __init__(
+        self, dataplane: str, state: StateDirectory, capabilities: Capabilities | None = None
+    ) -> None:
+        self._capabilities = capabilities or Capabilities()
         self._dataplane = dataplane
         self._state = state  # remembers that filters are attached, for the next start
         self._program: InsertProgram | None = None
@@ -96,7 +100,7 @@ class OptionInserter(Component):
 
     async def prepare(self, config: Config) -> None:
         block, services = insert_block(config), fullnat_services(config)
-        if block is None or not services:
+        if block is None or not services or self._capabilities.lack(TOA_INSERT):
             return
         if self._dataplane not in KERNEL_DATAPLANES:
             log.event(

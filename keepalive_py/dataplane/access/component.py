@@ -10,11 +10,12 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
+from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.access import rules
 from keepalive_py.dataplane.access.connections import BarredConnections
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.access.table import TABLE, AccessTables, existing, guarded_services
+from keepalive_py.dataplane.capabilities import ACCESS_LISTS, Capabilities
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
@@ -34,7 +35,6 @@ T = TypeVar("T")
 
 CHECK_INTERVAL: Final = 0.5  # s between two looks for changes by other programs
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
-NOT_IN_DPVS: Final = "the daemon cannot give access lists to DPVS"
 UNKNOWN: Final = Problem(
     "access_list_unprotected", "the state of the access lists is unknown", remedy="see the log"
 )
@@ -45,7 +45,10 @@ class AccessLists(Component):
 
     name = "access lists"
 
-    def __init__(self, writer: TableWriter, marks: Callable[[], FwmarkAllocation]) -> None:
+    def __init__(
+        self, writer: TableWriter, marks: Callable[[], FwmarkAllocation], capabilities: Capabilities
+    ) -> None:
+        self._capabilities = capabilities
         self._writer, self._marks, self._dataplane = writer, marks, writer.dataplane.name
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
@@ -59,7 +62,7 @@ class AccessLists(Component):
         self._pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
-        self._error = NOT_IN_DPVS if self._dataplane == DPVS else ""  # why no list is in force
+        self._error = ""  # why no list is in force
         self._unserved: list[tuple[Config, VirtualServer]] = []
         self._refused: dict[str, int] = {}
         if (layer := snat_layer(writer.dataplane)) is not None:
@@ -77,7 +80,7 @@ class AccessLists(Component):
         await self._condition.pause()
         await self._update(self._write)
         self._condition.set(self._find_problems())
-        if (self._policies.guarded or self._lingering) and self._dataplane in (IPVS, NFTABLES):
+        if (self._policies.guarded or self._lingering) and self._is_possible:
             await self._condition.keep(self._check, UNKNOWN, every=self._next_check, waits=False)
 
     async def close(self, *, keep_table: bool) -> None:
@@ -109,6 +112,12 @@ class AccessLists(Component):
         """Return the services that must get no servers."""
         marks = self._marks()
         return {slot.service.key for config, vs in self._unserved for slot in slots(vs, config, marks)}
+
+    @property
+    def _is_possible(self) -> bool:
+        return self._capabilities.forwarder in ACCESS_LISTS.needs and not self._capabilities.lack(
+            ACCESS_LISTS
+        )
 
     @property
     def _namespace(self) -> str | None:
@@ -152,11 +161,10 @@ class AccessLists(Component):
         return self._find_problems()
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
-        error = self._error
-        if self._dataplane in (IPVS, NFTABLES) and (self._tables or self._policies.config.virtual_servers):
+        error = self._capabilities.lack(ACCESS_LISTS)
+        if self._is_possible and (self._tables or self._policies.config.virtual_servers):
             try:
                 await self._in_thread(lambda: work(is_changing))
-                error = ""
             except Exception as cause:  # whatever it is, the services must not be served without their lists
                 error = str(cause) or repr(cause)
         if work == self._repair and error == self._error:
@@ -229,7 +237,11 @@ class AccessLists(Component):
         for vs, policy in self._policies.guarded:
             if cause := policy.fault or self._error:
                 where = str(next(slots(vs, self._policies.config)).service.key)
-                remedy = "correct the list" if policy.fault else "mend that, or take the list off the service"
+                remedy = (
+                    "correct the list"
+                    if policy.fault
+                    else "mend that and reload, or take the list off the service"
+                )
                 yield Problem("access_list_missing", what, where, cause, remedy, Severity.CRITICAL)
         for key in sorted(map(str, self._lingering)) if self._dataplane == IPVS else ():
             what = "the service is closed: it had an access list, and is no longer configured"

@@ -51,8 +51,11 @@ def read_usage() -> ConntrackUsage:
     """Blocks. Raises KeepaliveError, OSError."""
     ports = kernel.local_ports()
     addresses = address_usage(kernel.read(), ports) if may_be_crowded(kernel.services(), ports) else []
+    crowded = tuple(usage for usage in addresses if usage.ports_used_ratio >= PORTS_OK_RATIO)
+    if kernel.has_kernel_fullnat():
+        return ConntrackUsage(crowded)
     return ConntrackUsage(
-        tuple(usage for usage in addresses if usage.ports_used_ratio >= PORTS_OK_RATIO),
+        crowded,
         *kernel.conntrack_entries(),
         parse_conntrack_failures(kernel.conntrack_statistics()),
     )

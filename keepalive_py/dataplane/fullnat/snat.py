@@ -91,7 +91,7 @@ class SnatDataplane(Layer):
             return
         try:
             self._monitor = NftablesMonitor(self._namespace, table, *self.other_tables)
-        except (FeatureMissing, OSError):
+        except (FeatureMissing, KernelError, OSError):
             return  # the next reading finds the changes
         asyncio.get_running_loop().add_reader(self._monitor, self._on_notification)
 
@@ -269,7 +269,11 @@ class FullnatSnatDataplane(SnatDataplane):
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         counters = await super().counters(servers=servers)
-        if not servers or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace):
+        if (
+            not servers
+            or self.in_kernel
+            or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace)
+        ):
             return counters
         recount = partial(recounted, counters, await self._ipvs.read(), self._counts)
         return await asyncio.to_thread(run_in, self._namespace, recount)

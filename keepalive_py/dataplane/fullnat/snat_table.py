@@ -20,13 +20,11 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS, Kind, kind_of
 from keepalive_py.kernel.codecs.nft_objects import SLOT, Chain, Hook, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, TABLE
-from keepalive_py.kernel.nft_socket import TableMissing
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.plan.steps import AddLocalAddress, DeleteLocalAddress
@@ -120,13 +118,8 @@ class SnatTable(NamedTable):
             self._write(*changed(Contents(), desired)[1:], commit=False)
 
     def _write(self, old: Objects, new: Objects, *, commit: bool = True) -> None:
-        try:
-            creation = [] if old.chains else self.replacement()
-            self.transact([*creation, *self.codec.changes(old, new)], commit=commit)
-        except TableMissing as error:
-            if old.chains:
-                raise
-            raise KernelError("create the nf_tables table", error.errno, f"needs {self.needs}") from None
+        creation = [] if old.chains else self.replacement()
+        self.transact([*creation, *self.codec.changes(old, new)], commit=commit)
 
 
 def changed(

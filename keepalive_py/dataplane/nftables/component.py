@@ -15,58 +15,44 @@ from keepalive_py.config.blocks.flowtable import Flowtable, flowtable_of
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.capabilities import FLOWTABLE, Capabilities
 from keepalive_py.dataplane.nftables import FLOW_TABLE, NAME, flowtable
 from keepalive_py.dataplane.nftables.saved_flowtable import find_saved
 from keepalive_py.dataplane.nftables.support import (
     REMEDY,
-    destination_refusal,
-    service_refusal,
     substitutions,
 )
 from keepalive_py.dataplane.service_ownership import keys_of
-from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.nft_socket import TableMissing
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.desired import slots
-from keepalive_py.plan.table import Destination, ServiceKey
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces and a deleted flowtable
-NEEDS: Final = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
 
 
 class NftablesOptions(Component):
-    """The component. `dataplane` is the name of the dataplane."""
+    """The component."""
 
     name = "nftables dataplane"
 
-    def __init__(self, dataplane: str) -> None:
-        self._is_active = dataplane == NAME
+    def __init__(self, capabilities: Capabilities) -> None:
+        self._capabilities = capabilities
+        self._is_active = capabilities.forwarder == NAME
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
-        self._config: Config | None = None
         self._settings, self._flowtable = Condition(), Condition()
         self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
 
-    async def reload_loss(self, config: Config) -> str:
-        """What the running configuration has already is no reason, as with errors."""
-        refusals = list(_refusals(config)) if self._is_active else []
-        known = set(_refusals(self._config)) if refusals and self._config else ()
-        return next((each for each in refusals if each not in known), "")
-
     async def configure(self, config: Config) -> None:
         await self._flowtable.pause()
-        self._config = config
         self._namespace = config.global_defs.net_namespace_ipvs
         self._has_balanced |= self._is_active and bool(config.virtual_servers)
         problems = list(_substitutions(config)) if self._is_active else []
-        block = flowtable_of(config.extensions)
-        if block is not None and not self._is_active:
-            problems.append(_unused("only the nftables dataplane has one", "use --dataplane nftables"))
-            block = None
+        block = None if self._capabilities.lack(FLOWTABLE) else flowtable_of(config.extensions)
         if block is not None and session_replication_of(config.extensions) is not None:
             problems.append(_unused("session_replication must see each packet", "remove one of them"))
             block = None
@@ -94,11 +80,8 @@ class NftablesOptions(Component):
         )
         with contextlib.closing(NamedTable(FLOW_TABLE)) as table:
             if (state := (wanted, table.generation())) != self._written:
-                try:
-                    self._written = None
-                    table.keep(wanted)
-                except TableMissing:
-                    raise FeatureMissing("the flowtable", NEEDS) from None
+                self._written = None
+                table.keep(wanted)
                 self._written = state
         return [
             _unused("there is no such interface", "correct its name", name)
@@ -108,21 +91,6 @@ class NftablesOptions(Component):
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:
     return Problem("flowtable_unused", "the flowtable is not used", where, evidence, remedy)
-
-
-def _refusals(config: Config) -> Iterator[str]:
-    """Yield each service that the dataplane would refuse, or a server of it, with the reason."""
-    for vs in config.virtual_servers:
-        kinds = {(rs.forwarding, rs.uthreshold, rs.lthreshold): rs.endpoint for rs in vs.real_servers}
-        if vs.sorry_server is not None:
-            kinds[vs.sorry_server.forwarding, 0, 0] = vs.sorry_server.endpoint
-        of_servers = [
-            destination_refusal(Destination(endpoint, forwarding, 1, upper, lower), {})
-            for (forwarding, upper, lower), endpoint in kinds.items()
-        ]
-        for slot in slots(vs, config):
-            reasons = (service_refusal(slot.service), *of_servers)
-            yield from (f"{slot.service.key}: {reason}" for reason in reasons if reason)
 
 
 def _substitutions(config: Config) -> Iterator[Problem]:

@@ -28,7 +28,7 @@ from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
-from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel.nft_table import UNSUPPORTED, NamedTable
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
 
@@ -152,7 +152,7 @@ class RuleWriter:
 
 def _refusal(name: str, error: Exception) -> Problem:
     consequence, needs = PURPOSES[name]
-    is_missing = isinstance(error, KernelError) and error.errno in (errno.ENOENT, errno.EOPNOTSUPP)
+    is_missing = isinstance(error, KernelError) and error.errno in UNSUPPORTED
     evidence = "the kernel refuses its rules" if is_missing else str(error)
     remedy = f"use a kernel with {needs}" if is_missing else "the daemon tries again"
     return Problem("session_rules_missing", consequence, f"nftables table {name}", evidence, remedy)

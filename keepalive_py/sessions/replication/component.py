@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import hashlib
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
@@ -97,12 +97,13 @@ def own_address(block: SessionReplication) -> Address | None:
 
 
 class SessionReplicator(Component):
-    """The component. It is idle while the configuration has no `session_replication` block."""
+    """The component. It is idle while the configuration has no `session_replication` block, or while `lack`
+    returns why this host cannot have it."""
 
     name = "session replication"
 
-    def __init__(self, dataplane: str, state: StateDirectory) -> None:
-        self._dataplane = dataplane
+    def __init__(self, dataplane: str, state: StateDirectory, lack: Callable[[], str] = str) -> None:
+        self._dataplane, self._lack = dataplane, lack
         self._is_supported = dataplane in DATAPLANES
         self._is_configured = False
         self._condition = Condition()
@@ -153,17 +154,11 @@ class SessionReplicator(Component):
     async def configure(self, config: Config) -> None:
         """Wait at start until this node has the copies that it needs, since virtual addresses are announced
         next."""
-        if self._is_supported:
+        if self._is_supported and not self._lack():
             self._config = config
             async with self._configuring:  # a retry must not be cancelled while it starts the worker
                 await self._condition.pause()
             await self._condition.keep(self._attempt, OFF)
-        elif self._dataplane != "memory":
-            what = f"`session_replication` does not work with {self._dataplane}"
-            problem = Problem(
-                "not_implemented", what, "", "its sessions are not in conntrack", "remove the block"
-            )
-            self._condition.set([problem] if session_replication_of(config.extensions) else [])
 
     async def _attempt(self) -> list[Problem]:
         async with self._configuring:

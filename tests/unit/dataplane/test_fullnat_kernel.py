@@ -20,7 +20,8 @@ from strategies import loaded
 from keepalive_py.client_address.ebpf.inserter import InsertProgram, OptionInserter
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.components import Components
-from keepalive_py.dataplane import ipvs, ipvs_socket
+from keepalive_py.dataplane import ipvs, ipvs_socket, kernel_settings, table_sizes
+from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
@@ -340,7 +341,7 @@ async def test_problems_come_from_the_kernel_in_use(plane, monkeypatch) -> None:
     monkeypatch.setattr(patched_kernel, "read_sysctl", settings.get)
     name, state = patched_kernel.forwarder_of(plane), StateDirectory("")
     inserter, replicator = OptionInserter(name, state), SessionReplicator(name, state)
-    components = (patched_kernel.PatchedKernel(plane), inserter, replicator)
+    components = (Capabilities(name), patched_kernel.PatchedKernel(plane), inserter, replicator)
     for component in components:
         await component.prepare(loaded(NEEDS_MORE).config)
         await component.configure(loaded(NEEDS_MORE).config)
@@ -446,3 +447,18 @@ def test_missing_settings_are_named_and_not_changed(
 
     assert FullnatSysctls(None).unmet_requirements([Family.INET]) == words
     assert FullnatSysctls(None).unmet_requirements([]) == []
+
+
+async def test_capacity_needs_no_conntrack_and_no_module_parameter(monkeypatch):
+    monkeypatch.setattr(table_sizes, "enlarge", lambda _: pytest.fail("conntrack was changed"))
+    monkeypatch.setattr(table_sizes, "read_sizes", lambda **_: table_sizes.Sizes(0, 4096, 0, 65536, 16384))
+    sizes = table_sizes.TableSizes(patched_kernel.NAME)
+    await sizes.configure(loaded("global_defs {\nexpected_sessions 1000000\n}\n" + NEEDS_MORE).config)
+    (problem,) = keeper.current().problems()
+    await sizes.close(keep_table=False)
+    assert "CONFIG_IP_VS_TAB_BITS=20" in problem.remedy
+
+
+def test_the_sync_threshold_stays_where_there_is_no_refresh_period(plane, monkeypatch):
+    monkeypatch.setattr("keepalive_py.kernel.sysctls.read", lambda name: "3 50" * name.endswith("threshold"))
+    assert kernel_settings.KernelSettings(plane, StateDirectory(""))._sync_sysctls() == {}

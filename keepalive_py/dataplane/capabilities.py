@@ -1,0 +1,214 @@
+"""What this kernel and dataplane can do. Reloads and components ask here.
+
+A reload that adds something impossible is refused if clients would suffer. Any other lack is one problem, and
+its component does not try. The kernel is asked at a start and at a reload, and only for what the file uses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.blocks.toa import Toa
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
+from keepalive_py.dataplane.access.policy import Policies
+from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
+from keepalive_py.dataplane.table_limits import table_refusals
+from keepalive_py.kernel import modules
+from keepalive_py.kernel.facilities import Facility, find_lack
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import Family
+from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+
+TITLES: Final = {IPVS: "IPVS", NFTABLES: "the nftables dataplane", PATCHED: PATCHED, DPVS: "DPVS"}
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """`places` returns where a configuration uses it; "" is the whole node. `needs` has the forwarders
+    that can have it. A lack is a problem of this `kind`, or `harms_clients`, or else has a substitute. It
+    is of no use where the feature that it `serves` is missing."""
+
+    name: str
+    places: Callable[[Config], Iterable[str]]
+    needs: Mapping[str, tuple[Facility, ...]]
+    kind: str = ""
+    harms_clients: bool = False
+    serves: Feature | None = None
+
+
+def _services(config: Config, users: Iterable[VirtualServer]) -> Iterator[str]:
+    return (str(slot.service.key) for vs in users for slot in slots(vs, config))
+
+
+def _each(uses: Callable[[VirtualServer, Config], object]) -> Callable[[Config], Iterable[str]]:
+    return lambda config: _services(config, (vs for vs in config.virtual_servers if uses(vs, config)))
+
+
+def _node(uses: Callable[[Config], object]) -> Callable[[Config], Iterable[str]]:
+    return lambda config: [""] if uses(config) else []
+
+
+def _inserts_toa(config: Config) -> bool:
+    has_block = any(isinstance(block, Toa) and block.insert for block in config.extensions.get("toa", ()))
+    return has_block and any(vs.local_address_group for vs in config.virtual_servers)
+
+
+def _has_sync_daemon(config: Config) -> bool:
+    instances = config.vrrp_instances.values()
+    return bool(config.global_defs.lvs_sync_daemon) or any(each.sync_daemon_interface for each in instances)
+
+
+def _is_direct(vs: VirtualServer) -> bool:
+    return any(rs.forwarding not in OWN_PORT for rs in vs.real_servers)
+
+
+ANYWHERE: Final[dict[str, tuple[Facility, ...]]] = dict.fromkeys(TITLES, ())
+IN_LINUX: Final = dict.fromkeys((IPVS, NFTABLES, PATCHED), ())
+# The patched IPVS takes its packets before our rules and conntrack see them.
+BY_RULES: Final = {IPVS: (Facility.RULES,), NFTABLES: ()}
+
+ACCESS_LISTS: Final = Feature(
+    "an access list",
+    lambda config: _services(config, (vs for vs, _ in Policies(config).guarded)),
+    BY_RULES,
+    harms_clients=True,
+)
+FULLNAT: Final = Feature(
+    "FULLNAT",
+    _each(local_addresses),
+    ANYWHERE | {IPVS: (Facility.NAT, Facility.IPVS_CONNTRACK)},
+    harms_clients=True,
+)
+IPV6: Final = Feature(
+    "IPv6",
+    _each(lambda vs, _: vs.family is Family.INET6),
+    ANYWHERE | dict.fromkeys((IPVS, PATCHED), (Facility.IPVS_IPV6,)),
+    harms_clients=True,
+)
+OBSERVING: Final = Feature(
+    "`observe_clients`", _each(lambda vs, _: vs.observe_clients), IN_LINUX, "clients_unobserved"
+)
+HANDSHAKE_RULES: Final = Feature(
+    "counting handshakes", OBSERVING.places, {IPVS: (Facility.RULES, Facility.FIB), NFTABLES: ()}
+)
+RELAYED_CHECKS: Final = Feature(
+    "`check_via_service` with DR or TUN",
+    _each(lambda vs, _: vs.check_via_service and _is_direct(vs)),
+    ANYWHERE | dict.fromkeys((IPVS, PATCHED, DPVS), (Facility.QUEUE,)),
+    "check_not_via_service",
+)
+RELAYED_PROBES: Final = Feature(
+    "probing the virtual address of a DR or TUN server",
+    _each(lambda vs, _: vs.observe_clients and _is_direct(vs)),
+    RELAYED_CHECKS.needs,
+    RELAYED_CHECKS.kind,
+    serves=HANDSHAKE_RULES,
+)
+TOA_INSERT: Final = Feature(
+    "`toa { insert }`",
+    _node(_inserts_toa),
+    ANYWHERE | dict.fromkeys((IPVS, NFTABLES), (Facility.EBPF,)),
+    "toa_not_inserted",
+)
+REPLICATION: Final = Feature(
+    "`session_replication`",
+    _node(lambda config: config.extensions.get("session_replication")),
+    BY_RULES,
+    "not_implemented",
+)
+FLOWTABLE: Final = Feature(
+    "`flowtable`",
+    _node(lambda config: config.extensions.get("flowtable")),
+    {NFTABLES: (Facility.FLOWTABLE,)},
+    "flowtable_unused",
+)
+SYNC_DAEMON: Final = Feature(
+    "`lvs_sync_daemon`", _node(_has_sync_daemon), {IPVS: (), PATCHED: ()}, "sync_daemon_off"
+)
+TIMEOUTS: Final = Feature(
+    "`lvs_timeouts`", _node(lambda config: config.global_defs.lvs_timeouts), IN_LINUX, "timeouts_not_set"
+)
+FEATURES: Final = (
+    ACCESS_LISTS, FULLNAT, IPV6, OBSERVING, HANDSHAKE_RULES, RELAYED_CHECKS, RELAYED_PROBES, TOA_INSERT,
+    REPLICATION, FLOWTABLE, SYNC_DAEMON, TIMEOUTS,
+)  # fmt: skip
+
+
+class Capabilities(Component):
+    """The component. `forwarder` is what `forwarder_of` returns; one without traffic can do everything."""
+
+    name = "capabilities"
+
+    def __init__(self, forwarder: str = "memory") -> None:
+        self.forwarder = forwarder
+        self._config = Config()
+        self._present: set[Facility] = set()  # a missing one is asked for again, since modules get installed
+        self._lacks: dict[str, str] = {}
+        self._condition = Condition()
+
+    def lack(self, feature: Feature) -> str:
+        """Return why a feature of the running configuration is impossible, or ""."""
+        return self._lacks.get(feature.name, "")
+
+    async def reload_loss(self, config: Config) -> str:
+        """What the running configuration has already is no reason, as with errors."""
+        harms = await self.find_harms(config)
+        known = set(await self.find_harms(self._config)) if harms else ()
+        return next((each for each in harms if each not in known), "")
+
+    async def find_harms(self, config: Config) -> list[str]:
+        """Return each service that this host cannot run, with the feature and what it needs."""
+        harms = list(table_refusals(config, self.forwarder))
+        for feature in FEATURES:
+            if feature.harms_clients and (lack := await self._find_lack(feature, config)):
+                harms += (f"{place}: {lack}" for place in feature.places(config))
+        users: dict[str, list[VirtualServer]] = {}
+        for vs in config.virtual_servers if self.forwarder in (IPVS, PATCHED) else ():
+            users.setdefault(vs.scheduler, []).append(vs)
+            if vs.persistence_timeout and vs.persistence_engine:
+                users.setdefault(f"pe_{vs.persistence_engine}", []).append(vs)
+        for name, blocks in users.items():
+            if name != "none" and await _lacks_module(f"ip_vs_{name}"):
+                lack = f"`{name.removeprefix('pe_')}` needs the module ip_vs_{name}, which this kernel lacks"
+                harms += (f"{place}: {lack}" for place in _services(config, blocks))
+        return harms
+
+    async def prepare(self, config: Config) -> None:
+        """The writer of the table reports the services that the kernel refuses, so they need no question."""
+        asked = [each for each in FEATURES if each is ACCESS_LISTS or not each.harms_clients]
+        self._config, self._lacks = config, {each.name: await self._find_lack(each, config) for each in asked}
+        self._condition.set(
+            Problem(each.kind, lack, place, remedy="remove it; or provide that, and reload")
+            for each in asked
+            if each.kind and (lack := self.lack(each)) and not (each.serves and self.lack(each.serves))
+            for place in each.places(config)
+        )
+
+    async def _find_lack(self, feature: Feature, config: Config) -> str:
+        if self.forwarder not in TITLES or next(iter(feature.places(config)), None) is None:
+            return ""
+        if self.forwarder not in feature.needs:
+            others = " or ".join(TITLES[each] for each in feature.needs)
+            kernel = " on a standard kernel" if self.forwarder == PATCHED else ""
+            return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
+        for facility in feature.needs[self.forwarder]:
+            if facility not in self._present:
+                namespace = config.global_defs.net_namespace_ipvs
+                if evidence := await asyncio.to_thread(run_in, namespace, partial(find_lack, facility)):
+                    return f"{feature.name} needs {facility.value}; {evidence}"
+                if evidence is not None:
+                    self._present.add(facility)
+        return ""
+
+
+async def _lacks_module(name: str) -> bool:
+    """A modprobe that does not know IPVS itself, as in a container, says nothing about the kernel."""
+    return modules.may_need_loading(name) and not await modules.exists(name) and await modules.exists("ip_vs")

@@ -1,0 +1,68 @@
+"""The services and servers that a forwarder can never have in its table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.dataplane import DPVS, NFTABLES
+from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
+from keepalive_py.dataplane.nftables.support import destination_refusal, service_refusal
+from keepalive_py.kernel.codecs import ipvs
+from keepalive_py.net import Protocol
+from keepalive_py.plan.desired import place_in, slots
+from keepalive_py.plan.steps import AddService
+from keepalive_py.plan.table import Destination, Service
+from keepalive_py.wire import dpvs
+
+__all__ = ["table_refusals"]
+
+STANDARD = "IPVS on a standard kernel"
+
+
+def table_refusals(config: Config, forwarder: str) -> Iterator[str]:
+    """Yield each service that would be refused, or a server of it, with the reason."""
+    for vs in config.virtual_servers if forwarder in (NFTABLES, PATCHED, DPVS) else ():
+        samples = _samples(vs)
+        for slot in slots(vs, config):
+            placed = (each for each in samples if place_in(slot, each.endpoint, each.forwarding))
+            for server in (None, *placed):
+                if reason := _refusal(forwarder, slot.service, server):
+                    yield f"{slot.service.key}: {reason}"
+
+
+def _samples(vs: VirtualServer) -> list[Destination]:
+    """Return one server of each kind."""
+    kinds = {
+        (rs.endpoint.family, (rs.forwarding, rs.weight, rs.uthreshold, rs.lthreshold, rs.tunnel)): rs.endpoint
+        for rs in vs.real_servers
+    }
+    if (sorry := vs.sorry_server) is not None:
+        kinds[sorry.endpoint.family, (sorry.forwarding, 1, 0, 0, sorry.tunnel)] = sorry.endpoint
+    return [Destination(endpoint, *settings) for (_, settings), endpoint in kinds.items()]
+
+
+def _refusal(forwarder: str, service: Service, server: Destination | None) -> str:
+    """Judge the server, or without one the service."""
+    if forwarder == NFTABLES:
+        return destination_refusal(server, {}) if server else service_refusal(service)
+    try:
+        (_encode_for_dpvs if forwarder == DPVS else _encode_for_patched)(service, server)
+    except ipvs.Inexpressible as error:
+        return f"{error}; that needs {STANDARD}"
+    return ""
+
+
+def _encode_for_dpvs(service: Service, server: Destination | None) -> object:
+    return dpvs.server_body(server) if server else dpvs.request(AddService(service))
+
+
+def _encode_for_patched(service: Service, server: Destination | None) -> object:
+    """That kernel would accept the first two, and forward nothing."""
+    if service.key.protocol is Protocol.SCTP:
+        raise ipvs.Inexpressible("FULLNAT kernels have no SCTP")
+    if server is None:
+        return ipvs.encode_service(service, ipvs.FULLNAT)
+    if server.endpoint.family is not service.key.family:
+        raise ipvs.Inexpressible("FULLNAT kernels have no tunnels to the other address family")
+    return ipvs.encode_destination(server, ipvs.FULLNAT)

@@ -1,0 +1,96 @@
+"""The optional parts of Linux that features need. The kernel is asked without changing anything: a version
+says little where distributions backport and leave out."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import errno
+import os
+from typing import Final
+
+from keepalive_py.errors import FeatureMissing, KeepaliveError
+from keepalive_py.kernel import nft_socket, sysctls
+from keepalive_py.kernel.bpf import syscall
+from keepalive_py.kernel.codecs import ipvs
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Set
+from keepalive_py.kernel.generic_netlink import GenericNetlink
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family
+from keepalive_py.plan.table import ServiceKey
+
+__all__ = ["Facility", "find_lack"]
+
+TRIAL: Final = "keepalive_py_trial"  # a table that is never committed
+
+
+class Facility(enum.Enum):
+    """The value follows the word "needs"."""
+
+    RULES = "the nftables of Linux 5.10 (CONFIG_NF_TABLES_INET)"
+    FIB = "a kernel with CONFIG_NFT_FIB_INET"
+    NAT = "the nftables of Linux 5.2 (CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN), or the FULLNAT patches"
+    QUEUE = "a kernel with nftables and CONFIG_NFT_QUEUE"
+    FLOWTABLE = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
+    EBPF = "a kernel with CONFIG_BPF_SYSCALL"
+    IPVS_CONNTRACK = "a kernel with CONFIG_IP_VS_NFCT"
+    IPVS_IPV6 = "a kernel with CONFIG_IP_VS_IPV6"
+
+
+def find_lack(facility: Facility) -> str | None:
+    """Return what shows that the kernel lacks it, or "". It blocks.
+
+    Any other failure, such as a lack of privilege or descriptors, proves nothing: the result is None."""
+    try:
+        match facility:
+            case Facility.EBPF:
+                syscall.bpf(syscall.Command.MAP_CREATE, b"")  # invalid for a kernel that has the call
+            case Facility.IPVS_CONNTRACK:
+                if sysctls.read("ipv4/vs/expire_nodest_conn") and not sysctls.read("ipv4/vs/conntrack"):
+                    return "there is no net.ipv4.vs.conntrack"
+            case Facility.IPVS_IPV6:
+                return _ask_for_ipv6()
+            case _:
+                nft_socket.forget_absence()
+                with contextlib.closing(NamedTable(TRIAL)) as table:
+                    creation = [*table.replacement(), *table.codec.changes(Objects(), _sample(facility))]
+                    table.transact(creation, commit=False)
+    except FeatureMissing:
+        return "this kernel has no nftables"
+    except nft_socket.RulesUnsupported as error:
+        return f"nftables answers: {os.strerror(error.errno)}"
+    except (KeepaliveError, OSError) as error:
+        if getattr(error, "errno", 0) == errno.ENOSYS:
+            return f"the kernel answers: {os.strerror(errno.ENOSYS)}"
+        return None
+    return ""
+
+
+def _ask_for_ipv6() -> str:
+    with contextlib.closing(GenericNetlink(None)) as kernel:
+        if not kernel.bind_family(ipvs.FAMILY_NAME):
+            return ""
+        key = ipvs.encode_key(ServiceKey(Family.INET6, fwmark=0xFFFFFFFF))
+        number = kernel.run(ipvs.Command.GET_SERVICE, key).errno
+    return f"IPVS answers: {os.strerror(number)}" if number == errno.EAFNOSUPPORT else ""
+
+
+def _sample(facility: Facility) -> Objects:
+    table, hook, address = Objects(), None, rule.SOURCE[Family.INET]
+    match facility:
+        case Facility.FIB:
+            text = rule.FROM_THIS_HOST
+        case Facility.NAT:
+            hook = Hook("nat", objects.POSTROUTING, 100)
+            text = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)
+        case Facility.QUEUE:
+            text = rule.load(address) + rule.queue_to(0)
+        case Facility.FLOWTABLE:
+            table.flowtables, text = {"sample": {"lo"}}, rule.offload_to("sample")
+        case _:
+            table.sets["sample"] = Set((address, rule.SOURCE_PORT), flags=objects.SET_DYNAMIC)
+            text = rule.load(address, rule.SOURCE_PORT) + rule.count_in("sample")
+    table.chains["sample"] = Chain((text,), hook)
+    return table
