@@ -12,11 +12,11 @@ from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.dataplane import IPVS, NFTABLES, agent_of, choose
+from keepalive_py.dataplane.capabilities import Capabilities
+from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
 from keepalive_py.diagnosis.services import services_of
-from keepalive_py.dataplane.capabilities import Capabilities
-from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start

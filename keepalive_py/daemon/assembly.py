@@ -149,7 +149,8 @@ class Assembly:
         balancer.desired.withheld = access.withheld
         relay = Relay(dataplane.name, capabilities)
         observer = Observer(
-            host.create_client_source(dataplane.name, relay, balancer.flow_expiry.reschedule_syns),
+            lambda: host.create_client_source(capabilities, relay, balancer.flow_expiry.reschedule_syns),
+            capabilities,
             Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
             access.count_refused,
         )

@@ -27,11 +27,13 @@ from keepalive_py.control import webhooks
 from keepalive_py.daemon.balancer.takeover import is_takeover
 from keepalive_py.daemon.basic_host import BasicHost
 from keepalive_py.daemon.options import Options
-from keepalive_py.dataplane import AUTO, agent_of, choose
+from keepalive_py.dataplane import AUTO, IPVS, agent_of, choose
+from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
+from keepalive_py.observer.counter_source import CounterSource
 from keepalive_py.observer.kernel_source import KernelSource
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.source import Source
@@ -77,9 +79,13 @@ class Host(BasicHost):
         return PythonChecks(engine)
 
     def create_client_source(
-        self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]
+        self, capabilities: Capabilities, relay: Relay, reschedule: Callable[[float], None]
     ) -> Source:
-        return KernelSource(dataplane, relay, reschedule)
+        if lack := capabilities.lack(HANDSHAKE_RULES):
+            log.info(f"observe_clients uses the counters of IPVS, and no refusal is held back: {lack}")
+            # The FULLNAT kernel keeps a repeated SYN with its server while that is in the table.
+            return CounterSource(reschedule if capabilities.forwarder == IPVS else None)
+        return KernelSource(capabilities.forwarder, relay, reschedule)
 
     def is_takeover(self) -> bool:
         return is_takeover()

@@ -30,7 +30,7 @@ class Facility(enum.Enum):
     """The value follows the word "needs"."""
 
     RULES = "the nftables of Linux 5.10 (CONFIG_NF_TABLES_INET)"
-    FIB = "a kernel with CONFIG_NFT_FIB_INET"
+    FIB = "a kernel with CONFIG_NFT_FIB_INET and CONFIG_NFT_NUMGEN"
     NAT = "the nftables of Linux 5.2 (CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN), or the FULLNAT patches"
     QUEUE = "a kernel with nftables and CONFIG_NFT_QUEUE"
     FLOWTABLE = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
@@ -81,7 +81,7 @@ def _sample(facility: Facility) -> Objects:
     table, hook, address = Objects(), None, rule.SOURCE[Family.INET]
     match facility:
         case Facility.FIB:
-            text = rule.FROM_THIS_HOST
+            text = rule.FROM_THIS_HOST + rule.next_number(2, 0)
         case Facility.NAT:
             hook = Hook("nat", objects.POSTROUTING, 100)
             text = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)

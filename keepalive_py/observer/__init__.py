@@ -5,7 +5,7 @@
 | `targets` | the servers as packets name them; pure |
 | `rules` | the table that counts handshakes and holds refusals back; pure |
 | `source` | what the judge needs from the host; the test kit has its own |
-| `kernel_source` | that of Linux |
+| `kernel_source`, `counter_source`, `sockets` | those of Linux, by rules or by counters; their probes |
 | `probe` | repeated attempts to connect |
 | `judge` | from a suspicion to an ejection, and back; pure |
 | `watch` | feeds the judge, and carries out what it decides |

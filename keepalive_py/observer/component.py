@@ -11,6 +11,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capabilities
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
@@ -40,16 +41,22 @@ STUCK: Final = Problem(
 
 
 class Observer(Component):
-    """The component. `barred` returns the packets that access lists have dropped."""
+    """The component. `barred` returns the packets that access lists have dropped. `create_source`
+    is called again when the `capabilities` ask for another kind."""
 
     name = "observer"
 
     def __init__(
-        self, source: Source, pools: Pools, barred: Callable[[], Awaitable[Mapping[str, int]]]
+        self,
+        create_source: Callable[[], Source],
+        capabilities: Capabilities,
+        pools: Pools,
+        barred: Callable[[], Awaitable[Mapping[str, int]]],
     ) -> None:
-        self._source, self._pools, self._barred = source, pools, barred
+        self._create_source, self._capabilities, self._has_rules = create_source, capabilities, True
+        self._source, self._pools, self._barred = create_source(), pools, barred
         self._rules, self._polls, self._readings = Condition(), Condition(), Condition()
-        self._watch = Watch(source, pools, self._rules.wake)
+        self._watch = Watch(self._source, pools, self._rules.wake)
         self._config = Config()
         self.totals = Totals(self._config, Members())
         self._released: set[tuple[Way, bytes]] = set()
@@ -59,9 +66,13 @@ class Observer(Component):
 
     async def configure(self, config: Config) -> None:
         services = [each for each in self._pools.services() if each.vs.observe_clients]
-        if not services:
+        if not services or self._capabilities.lack(OBSERVING):
             await self.release(keep_table=False)
             return
+        if (has_rules := not self._capabilities.lack(HANDSHAKE_RULES)) != self._has_rules:
+            await self.release(keep_table=False)
+            self._source, self._has_rules = self._create_source(), has_rules
+            self._watch = Watch(self._source, self._pools, self._rules.wake)
         await self._readings.pause()
         members, lost = await asyncio.to_thread(Members, services), self.totals.lost
         self._watch.configure(members, sees_all_answers=session_replication_of(config.extensions) is None)

@@ -4,27 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import socket
-import struct
 import threading
 import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from keepalive_py.config.blocks.check import NetworkCheckConfig
-from keepalive_py.config.model import Config, Forwarding, RealServer
+from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataplane import IPVS, NFTABLES, flows
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown, Verdict
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.net import Address, Protocol, family_of
+from keepalive_py.net import Protocol
 from keepalive_py.observer import rules
 from keepalive_py.observer.relay import Relay
+from keepalive_py.observer.sockets import Sockets
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Members, Target, Way, exempt_services
 from keepalive_py.observer.totals import service_keys
@@ -34,19 +31,14 @@ from keepalive_py.system.switch_interval import short_switch_interval
 POLL_INTERVAL, MAX_POLL_INTERVAL = 0.05, 0.25  # s
 POLL_PAUSE: Final = 50  # times the processor time of the last poll
 DISCARD: Final = ("127.0.0.1", 9)  # our rule drops the heartbeat before it gets there
-REASONS: Final = {
-    errno.ECONNREFUSED: Reason.REFUSED,
-    errno.ETIMEDOUT: Reason.TIMEOUT,
-    **dict.fromkeys((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES), Reason.UNREACHABLE),
-}
 
 
-class KernelSource:
+class KernelSource(Sockets):
     """A `Source`. `reschedule` has IPVS choose again for a SYN whose server has weight 0."""
 
     def __init__(self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]) -> None:
-        self._dataplane, self._relay, self._reschedule = dataplane, relay, reschedule
-        self._namespace: str | None = None
+        super().__init__(relay)
+        self._dataplane, self._reschedule = dataplane, reschedule
         self._members, self._base = Members(), Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
         self._exempt: list[ServiceKey] = []
@@ -153,34 +145,6 @@ class KernelSource:
                 arrived, of_targets("begun") | of_targets("others", bytes(4)), of_targets("completed")
             )
 
-    def is_local(self, rs: RealServer) -> bool:
-        address = rs.endpoint.address
-        with contextlib.suppress(OSError), self._open(family_of(address), socket.SOCK_DGRAM) as router:
-            router.connect((str(address), DISCARD[1]))  # this sends nothing
-            return address.is_loopback or router.getsockname()[0] == str(address)
-        return False
-
-    async def connect(self, target: Target, rs: RealServer) -> Verdict:
-        try:
-            with self._open(target.way.family, socket.SOCK_STREAM) as probe, contextlib.ExitStack() as stack:
-                try:
-                    probe.bind((str(_source_of(rs) or ""), 0))
-                except OSError:  # the checks report that
-                    probe.bind(("", 0))
-                # A reset takes the place of the handshake's last ACK, so the application gets no connection.
-                # sshd and MySQL bar an address whose connections say nothing.
-                probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                if target.virtual is not None and target.way.inner is target.way.family:
-                    stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
-                await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))
-        except ConnectionResetError:
-            pass  # after the handshake
-        except (KeepaliveError, OSError) as error:
-            reason = REASONS.get(error.errno or 0) if isinstance(error, OSError) else None
-            return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
-        return PASSED
-
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
         spared = {(key.endpoint.address.packed, key.endpoint.port) for key in self._exempt if key.endpoint}
@@ -204,12 +168,3 @@ class KernelSource:
 
         if table is not None:
             await asyncio.to_thread(remove, table)
-
-    def _open(self, family: int, kind: int) -> socket.socket:
-        return run_in(self._namespace, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))
-
-
-def _source_of(rs: RealServer) -> Address | None:
-    """Return the address from which the server is checked: with check_via_service a local one of FULLNAT."""
-    bound = (check.bindto for check in rs.checks if isinstance(check, NetworkCheckConfig) and check.bindto)
-    return next((each for each in bound if family_of(each) is rs.endpoint.family), None)

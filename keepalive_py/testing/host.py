@@ -25,6 +25,7 @@ from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.health.verdict import Reason
@@ -234,7 +235,7 @@ class SimulatedHost(Host):
         return False
 
     def create_client_source(
-        self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]
+        self, capabilities: Capabilities, relay: Relay, reschedule: Callable[[float], None]
     ) -> SimulatedClients:
         return self.clients
 

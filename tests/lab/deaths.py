@@ -61,7 +61,7 @@ class Named(asyncio.Protocol):
 
 
 class Pool:
-    def __init__(self, directory, dataplane, method="NAT", version=4, servers=2):
+    def __init__(self, directory, dataplane, method="NAT", version=4, servers=2, make=QuickKeepalivePy):
         self.method, self.version = method, version
         self.topology = Topology(servers=servers, method=method.replace("FNAT", "NAT"))
         self.client, self.node, self.hosts = self.topology.client, self.topology.node, self.topology.hosts
@@ -70,7 +70,7 @@ class Pool:
         self.client.ip("route add local 10.1.0.128/25 dev lo")
         self.node.ip(f"addr add {LOCAL[4]}/32 dev eth0", f"addr add {LOCAL[6]}/128 dev eth0 preferred_lft 0")
         options = ("-G", "--dataplane", dataplane, "--state-directory", str(directory / "state"))
-        self.daemon = QuickKeepalivePy(self.node, directory, options=options)
+        self.daemon = make(self.node, directory, options=options)
         self._listeners, self._transports = {}, {host: set() for host in self.hosts}
         for host in self.hosts:
             self.listen(host)

@@ -32,7 +32,7 @@ FEATURES = {
     "mh": ("+++R+R", "mh", "", other(scheduler="mh")),
     "thresholds": ("++++RR", "uthreshold", "", other(each="uthreshold 10")),
     "engine": (
-        "+++RRR",
+        "???RRR",
         "engine",
         "",
         other("persistence_timeout 9", "persistence_engine sip", protocol="UDP"),
@@ -59,16 +59,17 @@ def reload_to(daemon, text, word):
     def ends():
         return [line for line in daemon.lines() if line.startswith(("Reload complete", "Reload refused"))]
 
-    before = len(ends())
+    before, position = len(ends()), len(daemon.lines())
     daemon.config.write_text(text)
     daemon.reload()
     (end,) = eventually(lambda: ends()[before:], within=120, what=daemon.tail)
     if end != "Reload complete":
         return REFUSED if re.search(word, end) else end
-    status = daemon.status()
-    if refusals := status["table"]["refusals"]:
-        return str(refusals)
-    return NAMED if any(re.search(word, each["what"]) for each in status["problems"]) else WORKS
+    lines = daemon.lines()[position:]
+    complaints = [line for line in lines if line.startswith(("Problem: ", "IPVS cmd"))]
+    if any(re.search(word, line) for line in complaints):
+        return NAMED
+    return next((line for line in complaints if line.startswith("IPVS cmd")), WORKS)
 
 
 def is_expected(feature, host, outcome):

@@ -1,0 +1,127 @@
+"""The observer's source where rules cannot see the handshakes: the counters of IPVS.
+
+The kernel updates a server's active and inactive connections at once, and its other counters every 2 s. A
+failed handshake looks like an open or an ended connection, depending on the kernel and the fault. So each
+server that gets new connections is a suspect, and the probe decides.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Final
+
+from keepalive_py.config.model import Config, RealServer
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataplane.interface import Counters, ServiceCounters
+from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.health.verdict import Passed, Verdict
+from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
+from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.observer.sockets import Sockets
+from keepalive_py.observer.source import Counts, Reading
+from keepalive_py.observer.targets import Members, Target, Way
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.switch_interval import TimeSlice
+
+POLL_INTERVAL: Final = 0.1  # s
+POLL_PAUSE: Final = 20  # times the processor time of a poll
+PROBE_INTERVAL: Final = 0.35  # s; the poll after it probes a suspect again
+SUSPECT_TIME: Final = 2.5  # s, until the slow counters show new connections that expiries have hidden
+RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
+
+
+@dataclass(slots=True)
+class Activity:
+    """Of a target. `doubtful` are its new connections since it has passed a probe. `served` rises while it is
+    presumed to serve. `is_mute`: by the slow counters, its last clients got resets or nothing."""
+
+    doubtful: int = 0
+    doubted_at: float = -math.inf
+    served: int = 0
+    admits_probes: bool = False
+    is_mute: bool = False
+
+    def update(self, target: Target, before: Counters, after: Counters, now: float) -> None:
+        old, new = (each.active_connections + each.inactive_connections for each in (before, after))
+        has_new = after.connections > before.connections
+        if new > old or has_new:
+            self.doubtful, self.doubted_at = self.doubtful + max(0, new - old), now
+        if has_new and target.way.sees_answers:
+            packets, size = after.packets_out - before.packets_out, after.bytes_out - before.bytes_out
+            self.is_mute = size <= packets * RESET_BYTES[target.server.version]
+
+
+class CounterSource(Sockets):
+    """A `Source`. `reschedule` has IPVS choose again for a SYN whose server has weight 0, if it can."""
+
+    def __init__(self, reschedule: Callable[[float], None] | None) -> None:
+        super().__init__(relay=None)
+        self._reschedule = reschedule
+        self._ipvs: IpvsDataplane | None = None
+        self._members = Members()
+        self._counters: Mapping[ServiceKey, ServiceCounters] = {}
+        self._activity: dict[Target, Activity] = {}
+        self._costs = 0.0, 0.0  # of the last polls; one alone may include the work of other tasks
+
+    async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
+        if members is not self._members:
+            self._members, self._namespace = members, config.global_defs.net_namespace_ipvs
+            self._activity = {target: each for target, each in self._activity.items() if members.of(target)}
+        if self._ipvs is None:
+            ipvs = IpvsDataplane(namespace=self._namespace)
+            await ipvs.open()
+            self._ipvs = ipvs
+
+    async def waiting(self) -> dict[Target, float]:
+        await asyncio.sleep(max(POLL_INTERVAL, POLL_PAUSE * min(self._costs)))
+        if self._ipvs is None:
+            return {}
+        began, time_slice = time.thread_time(), TimeSlice()
+        earlier, self._counters, now = self._counters, await self._ipvs.counters(), time.monotonic()
+        for key in earlier.keys() & self._counters.keys():
+            for server, after in self._counters[key].destinations.items():
+                before = earlier[key].destinations.get(server, after)
+                for target in self._targets(key, server) if before != after else ():
+                    self._activity.setdefault(target, Activity()).update(target, before, after, now)
+            await time_slice.checkpoint()
+        self._costs = self._costs[1], time.thread_time() - began
+        recent = (target for target, each in self._activity.items() if now - each.doubted_at < SUSPECT_TIME)
+        return dict.fromkeys(recent, PROBE_INTERVAL)
+
+    def _targets(self, key: ServiceKey, server: Endpoint) -> Iterator[Target]:
+        for way in self._members.by_way if key.protocol in (Protocol.TCP, None) else ():
+            end = server if way.sees_answers else key.endpoint
+            if end and end.port and (way.family, way.inner) == (server.family, key.family):
+                host = b"" if way.sees_answers else server.address.packed
+                if self._members.of(target := Target(way, host + encode_endpoint(end.address, end.port))):
+                    yield target
+
+    def counts(self, target: Target) -> Counts:
+        activity = self._activity.get(target) or Activity()
+        return Counts(activity.doubtful, activity.served)
+
+    def read_all(self) -> Reading:
+        """IPVS does not count handshakes."""
+        return Reading({}, {}, {})
+
+    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+        """A server that has never passed a probe may bar only this node, and no count of handshakes can
+        acquit it. So it is presumed to serve, unless the counters show the opposite."""
+        activity = self._activity.setdefault(target, Activity())
+        if not (activity.admits_probes or activity.is_mute):
+            activity.served += 1
+        verdict = await super().connect(target, rs)
+        if isinstance(verdict, Passed):
+            activity.admits_probes, activity.doubtful = True, 0
+        return verdict
+
+    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+        if self._reschedule is not None:
+            self._reschedule(waited)
+
+    async def close(self) -> None:
+        if self._ipvs is not None:
+            await self._ipvs.close()

@@ -1,0 +1,71 @@
+"""The part of a `Source` on Linux that needs only sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import socket
+import struct
+from typing import Final
+
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import RealServer
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown, Verdict
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import Address, family_of
+from keepalive_py.observer.relay import Relay
+from keepalive_py.observer.targets import Target
+
+DISCARD_PORT: Final = 9
+REASONS: Final = {
+    errno.ECONNREFUSED: Reason.REFUSED,
+    errno.ETIMEDOUT: Reason.TIMEOUT,
+    **dict.fromkeys((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES), Reason.UNREACHABLE),
+}
+
+
+class Sockets:
+    """Without a `relay`, the probe of a DR or TUN server goes to its own address."""
+
+    def __init__(self, relay: Relay | None) -> None:
+        self._relay = relay
+        self._namespace: str | None = None
+
+    def is_local(self, rs: RealServer) -> bool:
+        address = rs.endpoint.address
+        with contextlib.suppress(OSError), self._open(family_of(address), socket.SOCK_DGRAM) as router:
+            router.connect((str(address), DISCARD_PORT))  # this sends nothing
+            return address.is_loopback or router.getsockname()[0] == str(address)
+        return False
+
+    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+        try:
+            with self._open(target.way.family, socket.SOCK_STREAM) as probe, contextlib.ExitStack() as stack:
+                try:
+                    probe.bind((str(_source_of(rs) or ""), 0))
+                except OSError:  # the checks report that
+                    probe.bind(("", 0))
+                # A reset takes the place of the handshake's last ACK, so the application gets no connection.
+                # sshd and MySQL bar an address whose connections say nothing.
+                probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                if self._relay and target.virtual is not None and target.way.inner is target.way.family:
+                    stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
+                await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))
+        except ConnectionResetError:
+            pass  # after the handshake
+        except (KeepaliveError, OSError) as error:
+            reason = REASONS.get(error.errno or 0) if isinstance(error, OSError) else None
+            return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
+        return PASSED
+
+    def _open(self, family: int, kind: int) -> socket.socket:
+        return run_in(self._namespace, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))
+
+
+def _source_of(rs: RealServer) -> Address | None:
+    """Return the address from which the server is checked: with check_via_service a local one of FULLNAT."""
+    bound = (check.bindto for check in rs.checks if isinstance(check, NetworkCheckConfig) and check.bindto)
+    return next((each for each in bound if family_of(each) is rs.endpoint.family), None)
