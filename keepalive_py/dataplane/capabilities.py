@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
 from typing import Final
 
 from keepalive_py.component import Component
@@ -21,7 +20,6 @@ from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.table_limits import table_refusals
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
-from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Family
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.problem import Problem
@@ -158,6 +156,14 @@ class Capabilities(Component):
         """Return why a feature of the running configuration is impossible, or ""."""
         return self._lacks.get(feature.name, "")
 
+    def lack_of_forwarder(self, feature: Feature) -> str:
+        """Return the part of `lack` that is known without the kernel and the configuration."""
+        if self.forwarder not in TITLES or self.forwarder in feature.needs:
+            return ""
+        others = " or ".join(TITLES[each] for each in feature.needs)
+        kernel = " on a standard kernel" if self.forwarder == PATCHED else ""
+        return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
+
     async def reload_loss(self, config: Config) -> str:
         """What the running configuration has already is no reason, as with errors."""
         harms = await self.find_harms(config)
@@ -195,14 +201,12 @@ class Capabilities(Component):
     async def _find_lack(self, feature: Feature, config: Config) -> str:
         if self.forwarder not in TITLES or next(iter(feature.places(config)), None) is None:
             return ""
-        if self.forwarder not in feature.needs:
-            others = " or ".join(TITLES[each] for each in feature.needs)
-            kernel = " on a standard kernel" if self.forwarder == PATCHED else ""
-            return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
+        if lack := self.lack_of_forwarder(feature):
+            return lack
         for facility in feature.needs[self.forwarder]:
             if facility not in self._present:
                 namespace = config.global_defs.net_namespace_ipvs
-                if evidence := await asyncio.to_thread(run_in, namespace, partial(find_lack, facility)):
+                if evidence := await asyncio.to_thread(find_lack, facility, namespace):
                     return f"{feature.name} needs {facility.value}; {evidence}"
                 if evidence is not None:
                     self._present.add(facility)

@@ -1,8 +1,8 @@
 """Whether the filters at the hook `input` admit every client that is served.
 
-The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook.
-So what cannot be shown to be admitted there is a problem. The addresses
-are tried in ascending order: each attempt tells the next one that any of its rules would treat differently.
+The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook. So what cannot be
+shown to be admitted there is a problem. The addresses are tried in ascending order: each attempt tells the
+next one that any of its rules would treat differently.
 """
 
 from __future__ import annotations

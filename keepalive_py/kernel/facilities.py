@@ -17,6 +17,7 @@ from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Set
 from keepalive_py.kernel.generic_netlink import GenericNetlink
+from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
@@ -30,7 +31,7 @@ class Facility(enum.Enum):
     """The value follows the word "needs"."""
 
     RULES = "the nftables of Linux 5.10 (CONFIG_NF_TABLES_INET)"
-    FIB = "a kernel with CONFIG_NFT_FIB_INET and CONFIG_NFT_NUMGEN"
+    FIB = "Linux 5.10 with CONFIG_NFT_FIB_INET and CONFIG_NFT_NUMGEN"
     NAT = "the nftables of Linux 5.2 (CONFIG_NFT_NAT, CONFIG_NFT_NUMGEN), or the FULLNAT patches"
     QUEUE = "a kernel with nftables and CONFIG_NFT_QUEUE"
     FLOWTABLE = "a kernel with CONFIG_NF_FLOW_TABLE_INET and CONFIG_NFT_FLOW_OFFLOAD"
@@ -39,32 +40,36 @@ class Facility(enum.Enum):
     IPVS_IPV6 = "a kernel with CONFIG_IP_VS_IPV6"
 
 
-def find_lack(facility: Facility) -> str | None:
+def find_lack(facility: Facility, namespace: str | None = None) -> str | None:
     """Return what shows that the kernel lacks it, or "". It blocks.
 
     Any other failure, such as a lack of privilege or descriptors, proves nothing: the result is None."""
     try:
-        match facility:
-            case Facility.EBPF:
-                syscall.bpf(syscall.Command.MAP_CREATE, b"")  # invalid for a kernel that has the call
-            case Facility.IPVS_CONNTRACK:
-                if sysctls.read("ipv4/vs/expire_nodest_conn") and not sysctls.read("ipv4/vs/conntrack"):
-                    return "there is no net.ipv4.vs.conntrack"
-            case Facility.IPVS_IPV6:
-                return _ask_for_ipv6()
-            case _:
-                nft_socket.forget_absence()
-                with contextlib.closing(NamedTable(TRIAL)) as table:
-                    creation = [*table.replacement(), *table.codec.changes(Objects(), _sample(facility))]
-                    table.transact(creation, commit=False)
-    except FeatureMissing:
-        return "this kernel has no nftables"
+        return run_in(namespace, lambda: _ask(facility))
+    except FeatureMissing as missing:
+        return "this kernel has no nftables" if missing.feature == "nf_tables" else None
     except nft_socket.RulesUnsupported as error:
         return f"nftables answers: {os.strerror(error.errno)}"
     except (KeepaliveError, OSError) as error:
         if getattr(error, "errno", 0) == errno.ENOSYS:
             return f"the kernel answers: {os.strerror(errno.ENOSYS)}"
         return None
+
+
+def _ask(facility: Facility) -> str:
+    match facility:
+        case Facility.EBPF:
+            syscall.bpf(syscall.Command.MAP_CREATE, b"")  # invalid for a kernel that has the call
+        case Facility.IPVS_CONNTRACK:
+            if sysctls.read("ipv4/vs/expire_nodest_conn") and not sysctls.read("ipv4/vs/conntrack"):
+                return "there is no net.ipv4.vs.conntrack"
+        case Facility.IPVS_IPV6:
+            return _ask_for_ipv6()
+        case _:
+            nft_socket.forget_absence()
+            with contextlib.closing(NamedTable(TRIAL)) as table:
+                creation = [*table.replacement(), *table.codec.changes(Objects(), _sample(facility))]
+                table.transact(creation, commit=False)
     return ""
 
 
@@ -81,7 +86,8 @@ def _sample(facility: Facility) -> Objects:
     table, hook, address = Objects(), None, rule.SOURCE[Family.INET]
     match facility:
         case Facility.FIB:
-            text = rule.FROM_THIS_HOST + rule.next_number(2, 0)
+            table.sets["sample"] = Set((address,), flags=objects.SET_DYNAMIC)
+            text = rule.FROM_THIS_HOST + rule.next_number(2, 0) + rule.delete_from("sample")
         case Facility.NAT:
             hook = Hook("nat", objects.POSTROUTING, 100)
             text = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)

@@ -118,9 +118,8 @@ class NamedTable(NfTables):
         try:
             super().transact(messages, commit=commit)
         except KernelError as error:
-            if (
-                is_replacing and error.errno in UNSUPPORTED
-            ):  # a whole table depends on nothing that others change
+            # A whole table depends on nothing that other programs change.
+            if is_replacing and error.errno in UNSUPPORTED:
                 raise RulesUnsupported(
                     "create the nf_tables table", error.errno, f"needs {self.needs}"
                 ) from None

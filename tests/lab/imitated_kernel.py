@@ -3,11 +3,12 @@
     python -m lab.imitated_kernel KIND ARGUMENT...
 
 The answers are those of Linux 3.10.0-514.el7: it has no eBPF, and its nf_tables, if installed, refuses our
-rules with ERANGE. With the FULLNAT patches it also lacks IPv6 and `mh`; its messages for local addresses are
-in tests/unit/dataplane/test_fullnat_kernel.py. Each refused request prints REFUSED.
+rules in three ways. With the FULLNAT patches it also lacks IPv6 and `mh`; its messages for local addresses
+are in tests/unit/dataplane/test_fullnat_kernel.py. Each refused request prints REFUSED.
 """
 
 import errno
+import itertools
 import os
 import runpy
 import socket
@@ -51,7 +52,8 @@ def without_nftables():
 
 
 def old_nftables():
-    NfTables._send = lambda *_, **__: refuse(errno.ERANGE)
+    answers = itertools.cycle((errno.EOPNOTSUPP, errno.ENOENT, errno.ERANGE))
+    NfTables._send = lambda *_, **__: refuse(next(answers))
 
 
 def patched():

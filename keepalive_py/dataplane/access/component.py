@@ -114,10 +114,13 @@ class AccessLists(Component):
         return {slot.service.key for config, vs in self._unserved for slot in slots(vs, config, marks)}
 
     @property
+    def _lack(self) -> str:
+        """The first part holds even if the capabilities have not taken the configuration."""
+        return self._capabilities.lack_of_forwarder(ACCESS_LISTS) or self._capabilities.lack(ACCESS_LISTS)
+
+    @property
     def _is_possible(self) -> bool:
-        return self._capabilities.forwarder in ACCESS_LISTS.needs and not self._capabilities.lack(
-            ACCESS_LISTS
-        )
+        return self._dataplane in ACCESS_LISTS.needs and not self._lack
 
     @property
     def _namespace(self) -> str | None:
@@ -161,7 +164,7 @@ class AccessLists(Component):
         return self._find_problems()
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
-        error = self._capabilities.lack(ACCESS_LISTS)
+        error = self._lack
         if self._is_possible and (self._tables or self._policies.config.virtual_servers):
             try:
                 await self._in_thread(lambda: work(is_changing))

@@ -197,7 +197,8 @@ class SnatDataplane(Layer):
         except KernelError as error:
             refusals += [StepError(step, error.errno, error.hint) for step in accepted]
         except (FeatureMissing, OSError) as error:
-            refusals += [StepError(step, errno.EOPNOTSUPP, str(error)) for step in accepted]
+            number = getattr(error, "errno", None) or errno.EOPNOTSUPP
+            refusals += [StepError(step, number, str(error)) for step in accepted]
         return refusals
 
     def _check(self, steps: Sequence[LocalStep]) -> Iterator[StepError]:

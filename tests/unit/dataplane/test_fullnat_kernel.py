@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from strategies import loaded
@@ -21,6 +22,7 @@ from keepalive_py.client_address.ebpf.inserter import InsertProgram, OptionInser
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.components import Components
 from keepalive_py.dataplane import ipvs, ipvs_socket, kernel_settings, table_sizes
+from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
@@ -32,6 +34,7 @@ from keepalive_py.kernel.codecs.ipvs import FULLNAT, MAINLINE, Command, Flavour
 from keepalive_py.kernel.codecs.netlink import Outcome, attribute, attributes
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.diff import diff
+from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -462,3 +465,13 @@ async def test_capacity_needs_no_conntrack_and_no_module_parameter(monkeypatch):
 def test_the_sync_threshold_stays_where_there_is_no_refresh_period(plane, monkeypatch):
     monkeypatch.setattr("keepalive_py.kernel.sysctls.read", lambda name: "3 50" * name.endswith("threshold"))
     assert kernel_settings.KernelSettings(plane, StateDirectory(""))._sync_sysctls() == {}
+
+
+async def test_a_list_closes_its_service_also_before_the_kernel_was_asked(plane):
+    text = "deny_address_group bad {\n192.0.2.66\n}\n" + NEEDS_MORE.replace(
+        "rr\n", "rr\ndaddr_group_name bad\n", 1
+    )
+    writer = SimpleNamespace(dataplane=plane, mark_all_dirty=lambda: None)
+    lists = AccessLists(writer, FwmarkAllocation, Capabilities(patched_kernel.NAME))
+    await lists.prepare(loaded(text).config)
+    assert list(map(str, lists.withheld())) == ["TCP 192.0.2.1:53"]
