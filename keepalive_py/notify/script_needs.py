@@ -25,6 +25,7 @@ from keepalive_py.system import identity
 __all__ = ["is_restricted", "restricted_failure", "unmet_needs", "with_rights_remedy"]
 
 CAP_SYS_ADMIN: Final = 21  # linux/capability.h
+INIT_SCRIPT: Final = "/etc/init.d/keepalived"
 RIGHTS_REMEDY: Final = (
     "lift the restrictions of the systemd unit: add the output of"
     " `keepalive-ctl config render -t script-rights.conf.j2` with `systemctl edit keepalive-py`, and restart"
@@ -77,6 +78,10 @@ def unmet_needs(config: Config) -> Iterator[Problem]:
         what = "the script addresses keepalived, which does not reach a daemon named keepalive-py"
         for program, places in find_places(all_scripts(config), addresses_keepalived).items():
             yield Problem("script_addresses_keepalived", what, program, places, f"{NAME_REMEDY} {program}")
+    elif not os.access(INIT_SCRIPT, os.X_OK):  # it goes with keepalived's package
+        what = f"the script calls {INIT_SCRIPT}, which cannot be executed"
+        for program, places in find_places(all_scripts(config), lambda line: INIT_SCRIPT in line).items():
+            yield Problem("script_addresses_keepalived", what, program, places, f"use systemctl in {program}")
     if is_restricted():
         what = "the script uses what the systemd unit restricts"
         for program, places in find_places(all_scripts(config), _needs_rights).items():

@@ -50,7 +50,7 @@ PIDFile=/run/keepalived.pid
 KillMode=process
 EnvironmentFile=-/etc/sysconfig/keepalived
 ExecStart=/usr/sbin/keepalived $KEEPALIVED_OPTIONS
-ExecStartPre=/bin/sh -c 'echo start >>/run/hooks'
+ExecStartPre=/bin/sh -c 'echo start >>/run/hooks; systemctl show -p WatchdogUSec keepalive-py >/run/watchdog'
 [Install]
 WantedBy=multi-user.target
 """
@@ -94,6 +94,10 @@ def test_each_need_of_a_script_is_met_after_a_takeover_and_named_without_one(nod
     node.shell("systemctl restart keepalived")
     assert failed() == set()
     assert problems(node) == []
+    node.shell(
+        "chmod -x /etc/init.d/keepalived; systemctl reload keepalived; chmod +x /etc/init.d/keepalived"
+    )
+    assert [each["evidence"] for each in problems(node)] == [f"{ETC}/notify:{len(NEEDS) + 1}"]
 
     node.shell("keepalive-ctl takeover --back")
     assert failed() == set()
@@ -145,6 +149,7 @@ def test_options_environment_hooks_and_bound_units_of_a_unit_like_that_of_rhel(n
     assert node.shell("cat /run/hooks").split() == ["start", "stop", "start"]
 
     node.shell("keepalive-ctl takeover --back")
+    assert node.shell("cat /run/watchdog") == "WatchdogUSec=20min"
     assert (node.shell(FILES), node.runs_ours()) == (files, False)
     node.wait("systemctl is-active other")
     assert node.shell("pgrep -cx reader; systemctl --failed --no-legend") == "1"
@@ -180,6 +185,7 @@ def test_a_takeover_that_would_change_the_node_goes_back(node):
     node.write("/etc/default/keepalived", "DAEMON_ARGS=--use-file=/nowhere")
     assert node.call("keepalive-ctl takeover --back")[0] == 1
     assert (node.shell(FILES), node.runs_ours()) == (files, True)
+    assert node.shell("systemctl show -p WatchdogUSec keepalived") == "WatchdogUSec=30s"
     node.configure(instance(100, "notify_retry 3"))
     assert "Unknown keyword 'notify_retry'" in node.call("keepalive-ctl takeover --back --dry-run")[1]
 
@@ -200,5 +206,6 @@ def test_a_daemon_that_its_script_has_ended_stays_off(node, stop):
     node.wait(MASTER)
     node.shell("keepalive-ctl takeover; touch /run/dead")
     node.wait("systemctl is-active keepalived | grep -E 'inactive|failed'")
-    assert node.call("pgrep keepalive")[0] == 1
+    node.wait("! pgrep keepalived")
+    assert node.shell("systemctl show -p NRestarts keepalived") == "NRestarts=0"
     assert "-9" in stop or not node.has_address()

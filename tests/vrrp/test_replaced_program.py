@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import sys
@@ -96,6 +97,17 @@ def test_takeover_crash_and_failover(pair: Pair, options: str, address: str) -> 
     pair.wait("MASTER", "BACKUP")
     node.space.output([CTL, "takeover", "--back"])
     equal(lambda: host_state(node), as_master, within=TIMEOUT, what="addresses and routes")
+
+
+def test_a_master_whose_scripts_claim_the_address_stays_master(pair: Pair) -> None:
+    for each, priority, state in ((pair.a, 150, ""), (pair.b, 100, "BACKUP")):
+        each.configure(re.sub(r"(?s)virtual_ipaddress \{.*?\}", "", instance("advert_int 2")(priority)))
+        each.daemon.start()
+        pair.wait("MASTER", state)
+    calls = pair.a.call_lines()
+    take_over(pair.a)
+    equal(pair.a.call_lines, [*calls, "INSTANCE V MASTER 150"], within=TIMEOUT, what="notify calls")
+    assert not any("MASTER" in line for line in pair.b.fifo_lines())
 
 
 def test_a_takeover_needs_a_running_program(pair: Pair) -> None:

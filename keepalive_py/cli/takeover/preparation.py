@@ -28,6 +28,7 @@ from keepalive_py.cli.takeover.programs import (
 )
 from keepalive_py.cli.takeover.unit_files import ENVIRONMENT, HOOKS, SETTINGS, START, Unit, carried_files
 from keepalive_py.cli.takeover.unit_switch import UnitSwitch, replaced_unit
+from keepalive_py.cli.takeover.vrrp_facts import read_facts
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
@@ -132,6 +133,9 @@ class Preparation:
         else:
             yield from self._unit_differences(units)
         yield from self._notes
+        blocks = (*self.config.vrrp_instances.values(), *self.config.vrrp_groups.values())
+        if self.config.global_defs.startup_script or any(any(each.scripts()) for each in blocks):
+            yield "scripts: those for a start and for the present state run once more"
         if baseline is None:
             return
         had_kept = command_line.parse(self.old.words).options.keep_table
@@ -164,6 +168,15 @@ class Preparation:
             with contextlib.suppress(OSError):
                 name = Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
                 yield f"process: {name} (pid {pid}) continues in {units.new}"
+
+    def masters_without_address(self) -> list[str]:
+        """Return the masters that only the dump shows. Their scripts claim the address, as in a cloud."""
+        names = [name for name, each in self.config.vrrp_instances.items() if not each.virtual_addresses]
+        facts = self.baseline.facts if self.baseline else None
+        if names and self.baseline is None:
+            with contextlib.suppress(KeepaliveError):
+                facts = read_facts(self.old, self.config)
+        return [name for name in names if facts and facts.get(f"vrrp_instance {name}") == "MASTER"]
 
     def fifo_readers(self, running: Running | None = None) -> list[int]:
         """Return the processes of the FIFO scripts of a program, by default the old one."""

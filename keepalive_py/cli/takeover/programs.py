@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -18,6 +19,7 @@ from keepalive_py.cli import options as command_line
 from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_managers, read_process
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import identity
+from keepalive_py.system.listeners import CREDENTIALS
 from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 __all__ = [
@@ -118,6 +120,19 @@ class Running:
                 if is_in_group and any(name in fifos for name in names):
                     readers.append(pid)
         return readers
+
+    def set_watchdog(self, seconds: int | None) -> None:
+        """Change the time after which systemd ends the silent daemon; None restores that of its unit. Root
+        may report for another process (sd_pid_notify(3))."""
+        with (
+            contextlib.suppress(KeyError, OSError),
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel,
+        ):
+            variables = self.environment()
+            usual, address = variables["WATCHDOG_USEC"], variables["NOTIFY_SOCKET"]
+            text = f"WATCHDOG_USEC={usual if seconds is None else seconds * 1_000_000}\nWATCHDOG=1"
+            sender = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, CREDENTIALS.pack(self.pid, 0, 0))
+            channel.sendmsg([text.encode()], [sender], 0, re.sub("^@", "\0", address))
 
     def stop(self) -> None:
         """Stop the main process first: it would start a missing child again."""

@@ -6,6 +6,7 @@ import contextlib
 import signal
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Final
 
 from keepalive_py.cli.client import Client, NotAnswered
 from keepalive_py.cli.takeover.baseline import FORCE_HINT
@@ -28,6 +29,8 @@ from keepalive_py.errors import KeepaliveError
 
 __all__ = ["replace"]
 
+MAX_PAUSE: Final = 1200  # s of the old program; keepalived may wait for three adverts of 255 s
+
 
 def replace(
     old: Running, new: Program, extra: Sequence[str], *, is_dry_run: bool = False, is_forced: bool = False
@@ -41,7 +44,7 @@ def replace(
         step(f"  {line}")
     if plan.baseline and (lost := plan.baseline.lost()) and not is_forced:
         raise KeepaliveError(f"{new.name} would lack {', '.join(lost)}; {FORCE_HINT}")
-    bridge = VrrpBridge(plan.config.vrrp_instances.values())
+    bridge = VrrpBridge(plan.config.vrrp_instances.values(), plan.masters_without_address())
     if bridge.masters:
         step(f"Learning the advertisements of {', '.join(bridge.masters.values())}")
         bridge.learn()
@@ -77,6 +80,8 @@ def pause_old(
     undo.callback(restart_if_ended, old)
     if plan.units:
         plan.units.prepare(undo)
+        old.set_watchdog(MAX_PAUSE)
+        undo.callback(old.set_watchdog, None)
     step(f"Stopping {old.program.name} (pid {old.pid}), which keeps services and addresses")
     undo.callback(bridge.wait_recovered)
     undo.callback(send, [*readers, *reversed(old.processes())], signal.SIGCONT)
@@ -163,6 +168,6 @@ def kill_new(plan: Preparation, old_readers: list[int]) -> None:
 
 
 def restart_if_ended(old: Running) -> None:
-    """Systemd's watchdog ends a daemon that is stopped for long."""
+    """A script of the new program may have killed both."""
     if old.unit and has_ended(old.pid):
         run("systemctl", "restart", old.unit)

@@ -28,7 +28,7 @@ from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.errors import KeepaliveError, WireError
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange, AddressOptions, Mark
 from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.net import Address
+from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.handover import offer_master
 from keepalive_py.wire import vrrp
 
@@ -73,9 +73,9 @@ class Repetition:
 class VrrpBridge:
     """Use it as a context: it ends with the repetition and removes what it added."""
 
-    def __init__(self, instances: Iterable[VrrpInstance]) -> None:
-        """Find the instances of which this node is master: their addresses are set. Raises OSError and
-        KeepaliveError."""
+    def __init__(self, instances: Iterable[VrrpInstance], masters: Collection[str] = ()) -> None:
+        """Find the instances of which this node is master: their addresses are set, or they are among
+        `masters`. Raises OSError and KeepaliveError."""
         self._kernel = Rtnetlink()
         links = {link.ifindex: link.name for link in self._kernel.links().values()}
         self._loopback = next(index for index, name in links.items() if name == LOOPBACK)
@@ -90,8 +90,8 @@ class VrrpBridge:
             addresses = [each.address for each in (*instance.virtual_addresses, *instance.excluded_addresses)]
             self._configured.update(addresses)
             present = [address for address in addresses if places.get(address, set()) - {LOOPBACK}]
-            if present:
-                version = instance.virtual_addresses[0].address.version
+            if present or instance.name in masters:
+                version = 6 if instance.family is Family.INET6 else 4
                 self.masters[instance.interface, version, instance.virtual_router_id] = instance.name
                 self._intervals.append(instance.advert_interval)
                 self._addresses += [each for each in present if LOOPBACK not in places[each]]

@@ -263,7 +263,7 @@ class DnsAndSyslog(Setup):
 
     def install(self, node):
         node.script("resolves", "exec 3<>/dev/tcp/$1/53; echo >&3; grep -q server <&3")
-        check = f'MISC_CHECK {{ misc_path "{ETC}/resolves SERVER"; misc_timeout 10 }}'
+        check = f'MISC_CHECK {{ misc_path "{ETC}/resolves SERVER"; misc_timeout 10; delay_loop 15 }}'
         dns = service(f"{VIP} 53", "lb_kind TUN; protocol UDP", SERVERS, 53, check)
         logs = service(f"{VIP} 514", "lb_kind DR; protocol UDP; ops", SERVERS, 514, check)
         node.configure(instance(110 - 10 * node.number) + dns + logs)

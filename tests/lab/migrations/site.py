@@ -38,6 +38,7 @@ class Node(Machine):
         self.number, self.address = number, f"10.0.0.{number}"
         for unit in ("keepalived.service", "haproxy.service", *JOURNAL):
             self.write(f"{UNITS}/{unit}", Path("/lib/systemd/system", unit).read_text())
+        self.write(f"{UNITS}/haproxy.service.d/no-syslog.conf", "[Service]\nBindReadOnlyPaths=\n")
         self.write("/etc/systemd/journald.conf", "[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n")
         self.shell(f"apt-get install -y ./keepalive-py_*.deb; systemctl start {' '.join(JOURNAL)}")
 
