@@ -200,7 +200,7 @@ def is_as_written(before, after, old, word):
 
 
 def shown(config):
-    with mock.patch.object(Secret, "__repr__", lambda secret: secret.text):
+    with mock.patch.object(Secret, "__repr__", lambda secret: repr(secret.text)):
         return repr(config)
 
 

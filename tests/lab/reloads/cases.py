@@ -580,6 +580,7 @@ add("track_file", "vrrp 2", instance("track_file { N# }"), "track_file N#", {
     "weight": V(2, 3, inner="file /run/lab/tracked/2"),
     "init_file": V(
         texts=tuple(f"file /run/lab/tracked/N#{text}" for text in ("a", "b; init_file 3", "c; init_file 5")),
+        loses="without it the case names a file that does not exist",
     ),
 })  # fmt: skip
 SESSION = "bfd_instance N#"
