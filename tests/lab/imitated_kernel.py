@@ -8,7 +8,6 @@ are in tests/unit/dataplane/test_fullnat_kernel.py. Each refused request prints 
 """
 
 import errno
-import itertools
 import os
 import runpy
 import socket
@@ -52,8 +51,11 @@ def without_nftables():
 
 
 def old_nftables():
-    answers = itertools.cycle((errno.EOPNOTSUPP, errno.ENOENT, errno.ERANGE))
-    NfTables._send = lambda *_, **__: refuse(next(answers))
+    def send(_, messages, *__, **___):
+        answers = {b"dynset": errno.EOPNOTSUPP, b"numgen": errno.ENOENT, b"queue": errno.ENOENT}
+        return refuse(next((n for name, n in answers.items() if name in b"".join(messages)), errno.ERANGE))
+
+    NfTables._send = send
 
 
 def patched():
