@@ -123,5 +123,7 @@ class CounterSource(Sockets):
             self._reschedule(waited)
 
     async def close(self) -> None:
-        if self._ipvs is not None:
-            await self._ipvs.close()
+        ipvs, self._ipvs = self._ipvs, None
+        self._members, self._counters, self._activity = Members(), {}, {}
+        if ipvs is not None:
+            await ipvs.close()

@@ -11,7 +11,8 @@ from lab.imitated_kernel import on_kernel
 @pytest.fixture
 def pool(tmp_path, method):
     with contextlib.closing(Pool(tmp_path, "ipvs", method, make=on_kernel("without_nftables"))) as built:
-        built.run(built.text("redispatch", NO_CHECKS))
+        for line in ("redispatch", "", "redispatch"):  # the source has to work again after its end
+            built.run(built.text(line, NO_CHECKS))
         yield built
 
 
