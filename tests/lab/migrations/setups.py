@@ -162,7 +162,7 @@ class Kolla(Kubeadm):
 
     def install(self, node):
         self.install_proxy(node)
-        node.script("checks/proxy", "ss -Hlx src /run/proxy | grep -q .")
+        node.script("checks/proxy", "ss -Hlx | grep -q /run/proxy")
         node.script("check", f"for each in {ETC}/checks/*; do $each || exit 1; done")
         lines = f"state BACKUP; nopreempt; {TRACK}"
         node.configure(tracked("fall 2; rise 2") + instance(node.number, lines, f"{VIP} dev eth0"))
