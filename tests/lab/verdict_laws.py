@@ -31,7 +31,7 @@ from keepalive_py.daemon.reload.loading import load, read
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.testing import VirtualClock, run_daemon
-from lab.reloads.cases import CASES
+from lab.reloads.cases import CASES, KEYWORDS
 from lab.reloads.configurations import compose
 from lab.reloads.network import CONFIG, HOLDERS, LAB, become_host, make_certificates, run
 
@@ -39,6 +39,7 @@ NEW = LAB / "new.conf"
 PARSER = ctl.argument_parser("config")
 # Earlier releases have only `config check`.
 VALIDATE = ["validate", "--no-daemon", "-f", str(CONFIG)] if "config.validate" in ctl.FILES else ["check"]
+SWITCHES = {each.name for each in KEYWORDS.values() if each.kind.name == "switch"}
 UNITS = ("ms", " ms", " min", "m", "%", " %", "k", " h")
 SERVER = re.compile(
     r"^[ \t]*real_server [^{}]*\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*\}[ \t]*\n", re.MULTILINE
@@ -196,6 +197,7 @@ def is_as_written(before, after, old, word):
     is_input = old.startswith("/") and os.path.isfile(old) and old != str(CONFIG)  # a rollout creates that
     is_of_host = old in interfaces or is_input
     word = re.sub(r"(?<=\.)\d+-250$", "250", word)  # the last address of a range
+    word = "=False" if word in ("false", "off", "no") and old in SWITCHES else word
     return not is_of_host and shown(after).count(word) > shown(before).count(word)
 
 
