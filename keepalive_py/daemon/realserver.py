@@ -95,8 +95,8 @@ class RealServer:
         ready = await asyncio.to_thread(load, self.options)
         log.log_diagnostics(ready.diagnostics)
         if why := judge(self.options, self.ready, ready).refusal:
-            text = f"Reload refused, the running configuration stays: {why}; correct that, or restart"
-            log.event(text, kind="reload_refused", is_error=True)
+            log.info(f"Cannot apply the configuration: {why}; correct that, or restart")
+            log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
             return
         await self.configure(ready)
         await self.modules.wait_checked()

@@ -69,6 +69,7 @@ def test_a_reload_moves_it_and_a_bad_one_changes_nothing(server: RealServer) -> 
     server.write(port, "check_intervall 5")
     server.send(signal.SIGHUP)
     server.says("Reload refused, the running configuration stays")
+    assert "check_intervall" in server.lines()[-2]
     assert health(port)[0] == 503
     server.write(other)
     server.send(signal.SIGHUP)
