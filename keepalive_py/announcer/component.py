@@ -41,7 +41,7 @@ from keepalive_py.node.drains import Drain
 from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log, stored_files
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
 MIN_EVALUATION_INTERVAL: Final = 0.01
@@ -215,8 +215,8 @@ class AnnouncerTask:
         loop = asyncio.get_running_loop()
         loop.add_reader(self._listener, self._on_kernel_change)
         self._tasks = [
-            loop.create_task(self._run(), name="announcer"),
-            loop.create_task(self.routing.run(), name="routing monitor"),
+            start_task(self._run(), "announcer"),
+            start_task(self.routing.run(), "routing monitor"),
         ]
 
     async def close(self, *, remove_addresses: bool) -> None:
@@ -304,10 +304,8 @@ class AnnouncerTask:
     async def _run(self) -> None:
         while True:
             self._wake.clear()
-            try:
+            with log.attempt("the announcer"):  # the addresses stay where they are
                 await self._evaluate()
-            except Exception as error:  # a bug must not end the loop; the addresses stay where they are
-                log.internal_error("the announcer", error)
             delay = self.vips.next_deadline() - self._clock()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(

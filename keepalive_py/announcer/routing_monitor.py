@@ -71,6 +71,7 @@ class RoutingMonitor:
                 self._update(*await self._read(self.client))
                 self._is_readable = True
                 self._reporter.condition.clear(self.name)
+                log.end_failure("the routing monitor")
             except RoutingDaemonError as error:
                 self._is_readable = False
                 self._forget_sessions()
@@ -80,7 +81,7 @@ class RoutingMonitor:
                 problem = Problem("routing_daemon_silent", what, self.name, str(error), remedy)
                 self._reporter.condition.report(problem, text)
             except Exception as error:  # a bug must not end the polling
-                log.internal_error("the routing monitor", error)
+                log.hold_failure("the routing monitor", error)
             interval = FAST_POLL_INTERVAL if self._monitor.has_pending else self._block.poll
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._poll_now.wait(), interval)

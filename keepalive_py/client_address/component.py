@@ -158,13 +158,11 @@ class ModuleKeeper(Component):
             self._wake.clear()
             block = self.block
             if block is not None:
-                try:
+                with log.attempt("the modules"):  # the known state stays
                     work = functools.partial(self._check_modules, block, time.monotonic())
                     states = await run_in_daemon_thread(work)
                     if block is self.block:
                         self._replace_states(states)
-                except Exception as error:  # the known state stays
-                    log.internal_error("the modules", error)
                 if block is self.block:
                     self._checked.set()
             with contextlib.suppress(TimeoutError):

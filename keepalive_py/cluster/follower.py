@@ -103,7 +103,7 @@ class Follower:
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:
-                with log.guard(f"the cluster's {prefix}"):
+                with log.attempt(f"the cluster's {prefix}", mends=is_complete):
                     await part.update(changes, is_complete=is_complete)
 
     async def _save_position(self) -> None:

@@ -219,7 +219,7 @@ class Registrations:
     async def run(self) -> None:
         """Decide about servers without a key, and write the files after changes."""
         while True:
-            with log.guard("the registered servers"):
+            with log.attempt("the registered servers"):
                 self._settle()
                 await self._save()
             is_keeping = any(lapses.kept for lapses in self.lapses.values())

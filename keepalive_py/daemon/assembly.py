@@ -263,7 +263,7 @@ class Assembly:
         """Return when they are imported, or at once if that has to wait for random numbers."""
 
         async def import_all() -> None:
-            with log.guard("the import of libraries"):
+            with log.attempt("the import of libraries"):
                 for module in LIBRARIES:
                     await late_imports.load(module)
 

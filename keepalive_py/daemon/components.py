@@ -87,7 +87,8 @@ class Components:
         except Exception as error:
             log.traceback_of(name, error)
             what, evidence = "it has not taken the configuration", f"{step}: {evidence_of(error)}"
-            problems = [Problem("component_failed", what, name, evidence, "see the log, and reload")]
+            remedy = "see the log, and reload"
+            problems = [Problem("component_failed", what, name, evidence, remedy, Severity.CRITICAL)]
         self._keeper.hold((name, step), problems)
 
     def on_events(self, events: Sequence[Event]) -> None:
@@ -96,7 +97,7 @@ class Components:
         Without events the table alone has changed."""
         for component in self:
             if type(component).on_events is not Component.on_events:
-                with log.guard(component.name):
+                with log.attempt(component.name, "events"):
                     component.on_events(events)
 
     def status(self) -> dict[str, Mapping[str, Any]]:

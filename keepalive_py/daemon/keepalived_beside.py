@@ -19,7 +19,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.table_managers import KEEPALIVED, VRRP_ONLY, Process, processes
 from keepalive_py.system import forked, log
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 POLL_INTERVAL: Final = 1.0  # seconds
 FILE_OPTION: Final = re.compile(r"(?:^|\0)(?:--use-file[=\0]|-[a-zA-Z]*?f\0?)([^\0]+)")
@@ -46,7 +46,7 @@ class KeepalivedBeside(Component):
 
     async def configure(self, config: Config) -> None:
         if self._can_clash(config) and (self._task is None or self._task.done()):
-            self._task = asyncio.create_task(self._watch(), name=self.name)
+            self._task = start_task(self._watch(), self.name)
 
     async def release(self, *, keep_table: bool) -> None:
         await cancel_and_wait([self._task] if self._task else [])

@@ -83,10 +83,8 @@ class RealServer:
             self.reload_requested.clear()
             self.systemd.reloading()
             log.info("Reloading ...")
-            try:
+            with log.attempt("reload"):
                 await self.reload()
-            except Exception as error:  # the boundary: a bug must not end the daemon
-                log.internal_error("reload", error)
             self.systemd.ready()
 
     async def reload(self) -> None:

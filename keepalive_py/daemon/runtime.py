@@ -51,7 +51,7 @@ from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.orphans import reap_orphans
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 from keepalive_py.vrrp.component import VrrpComponent, VrrpOptions
 
 if TYPE_CHECKING:
@@ -345,4 +345,4 @@ class DaemonRuntime:
         await run_boundary_script(self.engine, title, script, timeout, self.basic.notifier.scripts.failures)
 
     def start_task(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        self.tasks.append(asyncio.get_running_loop().create_task(work, name=name))
+        self.tasks.append(start_task(work, name))

@@ -19,7 +19,7 @@ from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import unreadable_files
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 if TYPE_CHECKING:
     from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
@@ -63,7 +63,7 @@ class StoredData(Component):
 
     def _retry_later(self) -> None:
         if self._state.unsaved and (self._retries is None or self._retries.done()):
-            self._retries = asyncio.create_task(self._retry(), name=self.name)
+            self._retries = start_task(self._retry(), self.name)
 
     async def _retry(self) -> None:
         pause = 0.0

@@ -44,7 +44,7 @@ class IpvsSwitches:
             self._keeper = SysctlKeeper(self.namespace, self._save)
             self._keeper.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
         if wanted or self._keeper.originals or not self._keeper.is_idle:
-            with log.guard("the switches of IPVS"):
+            with log.attempt("the switches of IPVS"):
                 self._keeper.switch_on(*(DIRECTORY + name for name in wanted))
             self._keeper.watch()
 

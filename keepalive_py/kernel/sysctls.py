@@ -79,7 +79,7 @@ class SysctlKeeper:
 
     def _on_timer(self) -> None:
         self._timer = None
-        with log.guard("the sysctls"):
+        with log.attempt("the sysctls", self):
             self.repair()
         self.watch()
 

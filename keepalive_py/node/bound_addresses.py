@@ -28,7 +28,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 __all__ = ["BoundAddresses"]
 
@@ -84,7 +84,7 @@ class BoundAddresses(Component):
             if not self._bound and not self._ownership.places:
                 return
             self._placement = _Placement(Rtnetlink(), self._ownership, {}, mark=MARK)
-            self._task = asyncio.get_running_loop().create_task(self._follow(Listener()), name=self.name)
+            self._task = start_task(self._follow(Listener()), self.name)
         await self._place(self._wanted())
 
     def _leave_to_vrrp(self, config: Config) -> None:
@@ -152,7 +152,7 @@ class BoundAddresses(Component):
             while True:
                 await self._changed.wait()
                 self._changed.clear()
-                with log.guard(self.name):
+                with log.attempt(self.name):
                     await self._place(self._wanted())
                 await asyncio.sleep(MIN_INTERVAL)
         finally:

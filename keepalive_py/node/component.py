@@ -88,5 +88,5 @@ class Node(Component):
 
     def _wake_holders(self) -> None:
         for holder in self.holders:
-            with log.guard("the virtual addresses"):
+            with log.attempt("the virtual addresses", holder):
                 holder.wake()

@@ -17,7 +17,7 @@ from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.net import Address
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 __all__ = ["ALL", "Drain", "Drains"]
 
@@ -133,7 +133,7 @@ class Drains:
     def _use(self, drains: dict[str, Drain]) -> None:
         self.current, self._is_dirty = drains, True
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._maintain(), name="drains")
+            self._task = start_task(self._maintain(), "drains")
         self._on_change()
 
     async def _maintain(self) -> None:

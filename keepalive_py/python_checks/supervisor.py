@@ -36,6 +36,7 @@ from keepalive_py.python_checks.messages import (
 from keepalive_py.python_checks.vetting import unattended
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.tasks import start_task
 from keepalive_py.system.worker import WorkerProcess
 
 __all__ = ["Supervisor", "Ticket"]
@@ -105,7 +106,7 @@ class Supervisor(WorkerProcess):
         self._started_at = 0  # ns of Unix time
         self._files: set[str] = set()  # on which its imports depend
         self._lost_at: float | None = None
-        self._starting = self._loop.create_task(self.start(), name=self.title)
+        self._starting = start_task(self.start(), self.title)
 
     async def start(self) -> None:
         await super().start()

@@ -38,7 +38,7 @@ class Keeper:
         self.on_change()
 
     def note_error(self, where: str, evidence: str) -> None:
-        """Remember an exception in work that has no owner to tell when it succeeds again."""
+        """Remember an exception that has cost one request or event. `log.attempt` is for lasting damage."""
         self._errors[where] = evidence, time.monotonic() + ERROR_TIME
 
     def owners(self) -> list[object]:

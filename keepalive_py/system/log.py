@@ -24,6 +24,8 @@ from structlog.typing import FilteringBoundLogger
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.health.verdict import Reason
+from keepalive_py.problem import Problem
+from keepalive_py.problem import Severity as Urgency
 from keepalive_py.system import keeper
 
 SECURITY_CODE = "script-security"
@@ -166,6 +168,39 @@ class guard(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `context
             return False
         internal_error(self._where, error)
         return True
+
+
+def hold_failure(where: str, error: BaseException, owner: object = None) -> None:
+    """Log a programming error whose damage lasts. It is critical until `end_failure`."""
+    traceback_of(where, error)
+    what, remedy = (
+        "it has failed, and has not succeeded since",
+        "see the log; if it stays, restart the daemon",
+    )
+    problem = Problem("internal_error", what, where, type(error).__name__, remedy, Urgency.CRITICAL)
+    keeper.current().hold((where, owner), [problem])
+
+
+def end_failure(where: str, owner: object = None) -> None:
+    keeper.current().hold((where, owner), ())
+
+
+class attempt(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `guard`)
+    """Like `guard`, for work that leaves a state behind: an exception is a problem until the same work of the
+    same `owner` succeeds. Unless it `mends`, the body does only a part, and its success ends nothing."""
+
+    def __init__(self, where: str, owner: object = None, *, mends: bool = True) -> None:
+        self._where, self._owner, self._mends = where, owner, mends
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        if isinstance(error, Exception):
+            hold_failure(self._where, error, self._owner)
+        elif error is None and self._mends:
+            self.end()
+        return isinstance(error, Exception)
+
+    def end(self) -> None:
+        end_failure(self._where, self._owner)
 
 
 def on_loop_exception(_loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:

@@ -1,4 +1,4 @@
-"""Additions to asyncio: cancelling tasks reliably, and name lookups that delay nothing else."""
+"""Additions to asyncio: tasks whose failure is seen, reliable cancelling, and lookups that delay nothing."""
 
 from __future__ import annotations
 
@@ -7,10 +7,26 @@ import contextlib
 import errno
 import socket
 import threading
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable
 from typing import Any, Final
 
+from keepalive_py.system import log
+
 RETRY_INTERVAL: Final = 0.05  # s
+
+
+def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    """Start work whose result no task awaits. If it raises, that is a problem until it is started again:
+    asyncio itself says nothing for as long as the task is referred to."""
+
+    def on_done(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            log.hold_failure(name, error, start_task)
+
+    log.end_failure(name, start_task)
+    task = asyncio.get_running_loop().create_task(work, name=name)
+    task.add_done_callback(on_done)
+    return task
 
 
 async def cancel_and_wait(tasks: Iterable[asyncio.Task[Any]]) -> None:

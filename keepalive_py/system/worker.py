@@ -36,6 +36,7 @@ from keepalive_py.system import forked, identity, keeper, log
 from keepalive_py.system.conditions import Condition, next_pause
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.subprocesses import Process, start_python
+from keepalive_py.system.tasks import start_task
 
 __all__ = ["Channel", "WorkerProcess", "run_worker"]
 
@@ -192,7 +193,7 @@ class WorkerProcess:
         except OSError as error:
             text = f"Cannot start {self.title}: {error.strerror}; retrying"
             self._report("the process cannot be started", str(error.strerror), text)
-            self._restart = asyncio.get_running_loop().create_task(self._start_later(), name=self.title)
+            self._restart = start_task(self._start_later(), self.title)
         else:
             for problem in self._condition.problems:
                 self._condition.report(problem, lasts=STABLE_TIME)
@@ -278,7 +279,7 @@ class WorkerProcess:
         self._keeper.hold(self, ())
         self._closed.set()
         if not self.is_stopping:
-            self._restart = asyncio.get_running_loop().create_task(self._start_again(), name=self.title)
+            self._restart = start_task(self._start_again(), self.title)
 
     async def _start_again(self) -> None:
         assert self._process is not None

@@ -20,6 +20,7 @@ from keepalive_py.probing.children import Launcher
 from keepalive_py.problem import Problem
 from keepalive_py.system import identity, late_imports, log, succession
 from keepalive_py.system.process import OwnProcess
+from keepalive_py.system.python_lacks import lack_of_instance
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.advert_problems import advert_problems
@@ -89,6 +90,7 @@ class VrrpComponent(Component):
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
+        self._lacks: dict[str, str] = {}
         self._inherited: tuple[str, ...] = ()
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
@@ -118,6 +120,11 @@ class VrrpComponent(Component):
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""
         before, self._settings = self._settings, self._settings_of(config)
+        self._lacks = {
+            name: lack
+            for name, each in config.vrrp_instances.items()
+            if (lack := lack_of_instance(each, config.global_defs))
+        }
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
         if self._settings.is_used and self._worker is None:
@@ -283,10 +290,10 @@ class VrrpComponent(Component):
         return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
 
     def _yielding(self) -> dict[str, str]:
-        """Return the instances that stay out even as the last node: drained ones, and those whose services
-        have no dataplane."""
+        """Return the instances that stay out even as the last node: drained ones, those whose services
+        have no dataplane, and those that this Python cannot run."""
         tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
-        return {
+        return self._lacks | {
             name: reason
             for name, addresses in self._addresses_by_instance().items()
             if (reason := self._node.drain_of(addresses) or self._node.obstacle_of(tracked.get(name, ())))

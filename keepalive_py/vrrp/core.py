@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from keepalive_py.system import log
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.adverts.sockets import OpenSocket
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.protocol.states import RouterState, Statistics
-from keepalive_py.vrrp.routers.speaker import Speaker, read_uptime
+from keepalive_py.vrrp.routers.speaker import STATES, Speaker, read_uptime
 from keepalive_py.vrrp.routers.status import describe_instances, details, links, set_routes
 
 __all__ = ["VrrpCore"]
@@ -35,11 +36,14 @@ class VrrpCore:
         if isinstance(message, messages.Heartbeat):
             self.send(message)
         elif isinstance(message, messages.Configure):
-            self._configure(message)
+            with log.attempt("the configuration of VRRP"):
+                self._configure(message)
         elif isinstance(message, messages.TrackerValues):
-            self.speaker.on_values(message.values)
+            with log.attempt(STATES, mends=False):
+                self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):
-            self.speaker.yield_mastership(message.reasons, message.unfit)
+            with log.attempt(STATES):
+                self.speaker.yield_mastership(message.reasons, message.unfit)
         elif isinstance(message, messages.SendGratuitous):
             port = self.speaker.ports.get(message.instance)
             if port is not None and port.router.state is RouterState.MASTER:

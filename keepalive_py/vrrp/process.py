@@ -66,11 +66,10 @@ class VrrpProcess(VrrpCore):
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
         has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)
-        has_links = any(
-            each.virtual_mac or each.ipvlan or each.use_vmac_addr for each in interfaces.instances
-        )
+        has_links = any(each.has_own_links for each in interfaces.instances)
         if has_time and (has_links or has_routes(interfaces)):
-            importlib.import_module("pyroute2")
+            with contextlib.suppress(ImportError):  # the main process reports it
+                importlib.import_module("pyroute2")
         gc.collect()
         gc.freeze()
         if process != self._scheduled:

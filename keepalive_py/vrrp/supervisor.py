@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import identity, log, succession
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.conditions import Condition, unwritten
@@ -72,7 +72,7 @@ class Supervisor:
         remedy = "the daemon replaces it by itself; the log may name the cause"
         if self._silent_ticks >= LATE_TICKS or not self.process.is_connected:
             what = "the VRRP process does not answer, so the states of its instances are unknown"
-            yield Problem("vrrp_process_silent", what, remedy=remedy)
+            yield Problem("vrrp_process_silent", what, remedy=remedy, severity=Severity.CRITICAL)
         elif self._replaced_at is not None and (age := time.monotonic() - self._replaced_at) < REPORT_TIME:
             what = "the VRRP process hung and was replaced"
             yield Problem(

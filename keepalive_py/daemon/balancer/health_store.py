@@ -20,6 +20,7 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.system.tasks import start_task
 
 __all__ = ["HealthStore"]
 
@@ -101,7 +102,7 @@ class HealthStore:
 
     def _start_write(self) -> None:
         self._timer = None
-        self._task = asyncio.get_running_loop().create_task(self._write_and_measure(), name="health store")
+        self._task = start_task(self._write_and_measure(), "health store")
         self._task.add_done_callback(self._on_written)
 
     async def _write_and_measure(self) -> None:

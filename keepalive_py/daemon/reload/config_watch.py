@@ -30,7 +30,7 @@ class ConfigWatch(Component):
         if self._enabled:
             from keepalive_py.sources.watch import FileWatch  # imports watchdog
 
-            with log.guard(self.name):
+            with log.attempt(self.name, "start"):
                 self._watch = FileWatch(self._reload, log.event)
                 self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
 
@@ -42,7 +42,7 @@ class ConfigWatch(Component):
 
     def on_read(self, loaded: LoadedConfig, running: LoadedConfig) -> None:
         """Watch the files of both: a broken file can lack the includes that it will have again."""
-        with log.guard(self.name):
+        with log.attempt(self.name):
             if self._watch is not None:
                 self._watch.configure((*loaded.watched, *running.watched), loaded.begun)
 

@@ -37,6 +37,7 @@ from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, Snapsh
 from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake
+from keepalive_py.system.python_lacks import lack_of_instance, lack_of_node
 
 if TYPE_CHECKING:
     from keepalive_py.config.tools.provenance import SettingSources
@@ -45,9 +46,11 @@ if TYPE_CHECKING:
 EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
 PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
+PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSSL that have it"
 LEFT_OUT = {  # the problems by the code of the error
     "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
     "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
+    "python-lacks": Problem("python_lacks", "a module or algorithm is missing", severity=Urgency.CRITICAL),
     "check-cannot-run": Problem("check_cannot_run", "a check is left out"),
 }
 
@@ -250,7 +253,7 @@ def vet_on_host(
         loaded = read_hmac_keys(loaded)
     if loaded.config is not None and loaded.config.has_python_checks():
         loaded = import_module(PYTHON_VETTING).vet(loaded, running)
-    ready = check_references(check_interfaces(check_scripts(loaded, retried)))
+    ready = check_references(check_interfaces(check_scripts(check_python(loaded), retried)))
     left_out = (*missing_files(ready.errors), *ready.left_out)
     return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
 
@@ -264,7 +267,28 @@ def missing_files(errors: Iterable[Diagnostic]) -> Iterator[Problem]:
             summaries.setdefault((error.code, where), []).append(error.summary)
     remedy = "provide what is missing; it is used without a reload"
     for (code, where), texts in summaries.items():
-        yield dataclasses.replace(LEFT_OUT[code], where=where, evidence="; ".join(texts), remedy=remedy)
+        advice = PYTHON_REMEDY if code == "python-lacks" else remedy
+        yield dataclasses.replace(LEFT_OUT[code], where=where, evidence="; ".join(texts), remedy=advice)
+
+
+def check_python(loaded: Loaded) -> Loaded:
+    """Add an error for each part that this Python cannot run. Its instances wait in state FAULT."""
+    config = loaded.config
+    if config is None:
+        return loaded
+    lacks: list[tuple[str, Span | None]] = [
+        (f"vrrp_instance {name}: {lack}", each.where)
+        for name, each in config.vrrp_instances.items()
+        if (lack := lack_of_instance(each, config.global_defs))
+    ]
+    errors = (
+        Diagnostic(
+            Severity.ERROR, "python-lacks", text, where, notes=(PYTHON_REMEDY,), exit_class=ExitClass.GENERAL
+        )
+        for text, where in (*lacks, (lack_of_node(config), None))
+        if text
+    )
+    return dataclasses.replace(loaded, diagnostics=(*loaded.diagnostics, *errors))
 
 
 def check_interfaces(loaded: LoadedConfig) -> LoadedConfig:

@@ -176,11 +176,14 @@ class Reloader:
         try:
             await self.reload()
         except Exception as error:  # the boundary: a bug must not end the load balancer
-            log.internal_error("reload", error)
+            log.hold_failure("reload", error)
             self.rejected = RejectedReload.create(
                 LoadedConfig(None, ()), Verdict("internal error, see the log")
             )
             self._systemd.ready("reload failed: internal error")
+        else:
+            if self.rejected is None:
+                log.end_failure("reload")
         finally:
             self.is_reloading = False
             for done in waiting:

@@ -11,6 +11,7 @@ from keepalive_py.dataplane.flows import delete_stale
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.tasks import start_task
 
 
 class OlderFlows:
@@ -25,7 +26,7 @@ class OlderFlows:
         """Also repeats what has failed."""
         self._due.update(services)
         if self._due and (self._task is None or self._task.done()):
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="older flows")
+            self._task = start_task(self._run(), "older flows")
 
     async def wait(self) -> None:
         if self._task is not None and not self._task.done():

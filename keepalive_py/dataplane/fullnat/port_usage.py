@@ -28,6 +28,7 @@ from keepalive_py.sessions.port_usage import (
 )
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.tasks import start_task
 
 CHECK_INTERVAL: Final = 30.0  # s
 
@@ -76,7 +77,7 @@ class PortUsageMonitor:
     def configure(self, config: Config) -> None:
         needed = self.active and any(local_addresses(vs, config) for vs in config.virtual_servers)
         if needed and self.task is None:
-            self.task = asyncio.get_running_loop().create_task(self.run(), name="local addresses' ports")
+            self.task = start_task(self.run(), "local addresses' ports")
         elif not needed:
             self.close()
 

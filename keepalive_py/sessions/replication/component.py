@@ -126,7 +126,7 @@ class SessionReplicator(Component):
             task.add_done_callback(self._updates.discard)
 
     async def _change_members(self) -> None:
-        with log.guard(self.name):
+        with log.attempt(self.name):
             await asyncio.to_thread(self._cluster.save)
             if self._config is not None:
                 await self.configure(self._config)

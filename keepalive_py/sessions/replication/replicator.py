@@ -51,7 +51,7 @@ from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.tasks import cancel_and_wait
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
 MIN_COMPARE_INTERVAL, COMPARE_INTERVAL = 10.0, 30.0  # s
@@ -112,9 +112,9 @@ class Replicator:
         self._loop.add_reader(self._table.packets, self._ask_for_packets)
         self._loop.add_reader(self._table.resets, self._ask_for_resets)
         self._tasks = [
-            self._loop.create_task(self._compare_repeatedly(), name="copies"),
-            self._loop.create_task(self._retry_repeatedly(), name="refused copies"),
-            self._loop.create_task(self._send_repeatedly(), name="changes"),
+            start_task(self._compare_repeatedly(), "copies"),
+            start_task(self._retry_repeatedly(), "refused copies"),
+            start_task(self._send_repeatedly(), "changes"),
         ]
 
     async def close(self) -> None:

@@ -19,6 +19,7 @@ from keepalive_py.kernel.interface_table import InterfaceTable
 from keepalive_py.kernel.neighbours import is_router_on, send_frame
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.system import log
+from keepalive_py.system.tasks import start_task
 from keepalive_py.wire.gratuitous import encode_gratuitous
 
 SLICE: Final = 0.001  # s of sending in one turn of the event loop
@@ -86,7 +87,7 @@ class _Lane:
 
     def start(self) -> None:
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._run(), name=f"ARP on {self.interface}")
+            self._task = start_task(self._run(), f"ARP on {self.interface}")
 
     def close(self) -> None:
         if self._task is not None:

@@ -29,6 +29,7 @@ from keepalive_py.vrrp.interface.writer import Writer
 
 RETRY_INTERVAL: Final = 1.0  # s
 EVENT_DELAY: Final = 0.02  # s in which events of the kernel are collected for one pass
+PLACE: Final = "the interfaces of VRRP"
 PACKED_LENGTH: Final = {Family.INET: 4, Family.INET6: 16}
 
 
@@ -47,6 +48,7 @@ class HostInterfaces:
         self._static: set[bytes] = set()
         self._sources: set[bytes] = set()
         self._reported: dict[str, object] = {}
+        self._failed_masters: set[str] = set()  # for which a pass has raised, and none has succeeded since
         self._task: asyncio.Task[None] | None = None
         self._delay: asyncio.TimerHandle | None = None
         self._retry: asyncio.TimerHandle | None = None
@@ -76,6 +78,7 @@ class HostInterfaces:
         self._static = {value.address.packed for value in settings.static_addresses}
         self._sources = {each.source.packed for each in instances if each.source is not None}
         self._reported.clear()
+        self._failed_masters.intersection_update(each.name for each in instances)
         self.is_prepared, self._is_running = False, True
         self.kernel.configure(settings)
         writer.configure(settings)
@@ -191,10 +194,16 @@ class HostInterfaces:
             self._delay.cancel()
         retries, settings, faults = self._retries, self.writer.settings, self.writer.faults
         self._delay, self._is_due, self._retries = None, False, False
-        has_failures = True
-        with log.guard("the interfaces of VRRP"):
+        has_failures, masters = True, set(self.active)
+        try:
             await self.writer.reconcile(retries=retries)
+        except Exception as error:
+            self._on_exception(error)
+        else:
             has_failures = self.writer.has_failures
+            self._failed_masters -= masters
+            if not self._failed_masters:
+                log.end_failure(PLACE)
         self._task = None
         if self.active:
             self.kernel.watch_announcements(self._on_announcements)
@@ -206,6 +215,17 @@ class HostInterfaces:
             self.is_prepared = True
             self._reported.clear()
             self.on_event(HostChanged())
+
+    def _on_exception(self, error: Exception) -> None:
+        """An instance without its addresses must not advertise. A master that has them keeps them."""
+        log.hold_failure(PLACE, error)
+        self._failed_masters.update(self.active)
+        present = {place[1] for place in self.kernel.table.places}
+        self.writer.faults = {
+            each.name: "its addresses cannot be set: internal error"
+            for each in self.writer.settings.instances
+            if any(line.address.packed not in present for line in each.virtual_addresses)
+        }
 
     async def wait_idle(self) -> None:
         while self._task is not None:

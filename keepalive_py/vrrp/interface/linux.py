@@ -128,7 +128,7 @@ class LinuxKernel:
         async def repeat() -> None:
             while not is_idle():
                 await asyncio.sleep(every)
-                with log.guard(f"the {name} of VRRP"):
+                with log.attempt(f"the {name} of VRRP"):
                     await self._thread.run(repair)
 
         if not is_idle() and (name not in self._keeping or self._keeping[name].done()):

@@ -44,21 +44,27 @@ class RouterHost:
     def send_advert(self, router: VirtualRouter, priority: int) -> None:
         port = self._ports.get(router.settings.name)
         if port is not None:
-            self._adverts.send(port, priority)
+            with port.attempt("advert"):
+                self._adverts.send(port, priority)
 
     def add_state(self, router: VirtualRouter) -> None:
         self.log(router, "setting VIPs.", detail=True)
-        self._interfaces.add_instance_state(self._ports[router.settings.name].instance)
+        port = self._ports[router.settings.name]
+        with port.attempt("takeover"):
+            self._interfaces.add_instance_state(port.instance)
 
     def remove_state(self, router: VirtualRouter) -> None:
         self.log(router, "removing VIPs.", detail=True)
         port = self._ports.get(router.settings.name)
         if port is not None:
-            self._interfaces.remove_instance_state(port.instance)
+            with port.attempt("release"):
+                self._interfaces.remove_instance_state(port.instance)
 
     def send_gratuitous(self, router: VirtualRouter, repeat: int) -> None:
-        instance = self._ports[router.settings.name].instance
-        self._interfaces.send_gratuitous(instance, repeat)
+        port = self._ports[router.settings.name]
+        instance = port.instance
+        with port.attempt("gratuitous ARP"):
+            self._interfaces.send_gratuitous(instance, repeat)
         if self.logs_details:
             for each in (*instance.virtual_addresses, *instance.excluded_addresses):
                 kind = "gratuitous ARP" if each.address.version == 4 else "unsolicited Neighbour Advert"

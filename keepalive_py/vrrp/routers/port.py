@@ -6,9 +6,10 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.system import log
 from keepalive_py.vrrp.adverts.sockets import Endpoint, Sender
 from keepalive_py.vrrp.adverts.transport import AdvertWriter
 from keepalive_py.vrrp.event_loop import MovableTimer, VrrpLoop
@@ -18,6 +19,8 @@ from keepalive_py.vrrp.protocol.settings import RouterSettings
 from keepalive_py.vrrp.protocol.states import RouterState
 
 __all__ = ["Port"]
+
+RETRY_INTERVAL: Final = 1.0  # s after an exception
 
 
 class Port:
@@ -47,6 +50,7 @@ class Port:
         self.send_errors: list[str] = []  # of the last own advert
         self.socket_problem = ""
         self.last_advert: object = None
+        self._attempts: dict[str, log.attempt] = {}
         self._read_adverts = read_adverts
         self._reset_timers = reset_timers
         self._timer: asyncio.TimerHandle | MovableTimer | None = None
@@ -100,6 +104,8 @@ class Port:
 
     def stop(self) -> None:
         self.router.stop()
+        for attempt in self._attempts.values():
+            attempt.end()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -109,6 +115,16 @@ class Port:
         if now < self.router.wake_at:
             self._reset_timers()  # adverts have moved those of the other backups, too: each would wake us
             return
-        self._read_adverts(self.router.state, now - self.router.wake_at)
-        self.router.on_timer(now)
-        self.schedule()
+        with self.attempt("timer"):
+            self._read_adverts(self.router.state, now - self.router.wake_at)
+            self.router.on_timer(now)
+            self.schedule()
+            return
+        self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
+
+    def attempt(self, step: str) -> log.attempt:
+        """Guard a step, so that the others of a transition follow. Its exception is a problem until the same
+        step succeeds, or the router ends."""
+        if step not in self._attempts:
+            self._attempts[step] = log.attempt(f"the {step} of vrrp_instance {self.instance.name}", self)
+        return self._attempts[step]

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.net import Family
+from keepalive_py.system import log
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.actions import (
     AddressClaimed,
@@ -33,11 +34,12 @@ from keepalive_py.vrrp.routers.link_states import LinkStates
 from keepalive_py.vrrp.routers.port import Port
 from keepalive_py.vrrp.routers.saved import Saved, export_port, match_saved, resume_port
 
-__all__ = ["Speaker"]
+__all__ = ["STATES", "Speaker"]
 
 HOST_FAULTS: Final = ("interface", "address", "socket", "host")  # the beginnings of their keys
 LAST_PRIORITY: Final = 1
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
+STATES: Final = "the states of VRRP"  # the place of an exception that no single instance has
 
 
 def read_uptime() -> float:
@@ -180,8 +182,9 @@ class Speaker:
     # ------------------------------------------------------------ links and trackers
 
     def _look_again(self) -> None:
-        self.adverts.open_sockets(self.ports.values())
-        self.evaluate(self.ports.values())
+        with log.attempt(STATES):
+            self.adverts.open_sockets(self.ports.values())
+            self.evaluate(self.ports.values())
 
     def on_interface_event(self, event: InterfaceEvent) -> None:
         if isinstance(event, InstanceStateLost):

@@ -121,9 +121,10 @@ async def test_an_event_runs_its_script_and_writes_to_both_fifos(
 async def test_a_failure_with_one_event_does_not_lose_the_others(notifier, started):
     await notifier.prepare(config())
     broken = ServerDown(at=0.0, reason=Reason.TIMEOUT, vs=VS, rs=None)
+    before = log.internal_errors[notifier.name]
     notifier.on_events([broken, WENT_DOWN])
     assert [each.script for each in started] == [DOWN]
-    assert log.internal_errors.pop(notifier.name) == 1
+    assert log.internal_errors.pop(notifier.name) == before + 1
 
 
 async def test_one_path_for_both_is_written_once(notifier: Notifier, said: list[str], tmp_path: Path) -> None:

@@ -482,6 +482,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         return bool(self.virtual_router_id and (self.interface or self.unicast_peers))
 
     @property
+    def has_own_links(self) -> bool:
+        return bool(self.virtual_mac or self.ipvlan or self.use_vmac_addr)
+
+    @property
     def has_unicast_keyword(self) -> bool:
         return bool(self.unicast_peers or self.written.intersection(UNICAST_KEYWORDS))
 
