@@ -56,6 +56,7 @@ from keepalive_py.dataplane.leftovers import Leftovers
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.table_claim import TableClaim
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
@@ -145,11 +146,14 @@ class Assembly:
         self._holders = announcer, vrrp, bound
 
         # The clients.
-        access = AccessLists(writer, source.fwmarks, capabilities)
+        tables = TableKeeper(dataplane)
+        access = AccessLists(writer, source.fwmarks, capabilities, tables)
         balancer.desired.withheld = access.withheld
-        relay = Relay(dataplane.name, capabilities)
+        relay = Relay(dataplane.name, capabilities, tables)
         observer = Observer(
-            lambda: host.create_client_source(capabilities, relay, balancer.flow_expiry.reschedule_syns),
+            lambda: host.create_client_source(
+                capabilities, relay, tables, balancer.flow_expiry.reschedule_syns
+            ),
             capabilities,
             Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
             access.count_refused,
@@ -194,9 +198,9 @@ class Assembly:
             access,
             relay,
             observer,  # before the announcer and VRRP, which bring clients
-            NftablesOptions(capabilities),
-            SessionRules(dataplane, source.fwmarks),
-            Leftovers(writer, balances=options.serve_checkers),
+            NftablesOptions(capabilities, tables),
+            SessionRules(dataplane, source.fwmarks, tables),
+            Leftovers(writer, tables, balances=options.serve_checkers),
             TableSizes(forwarder),
             # Before the announcer, which may wait for a drain: it decides what is checked.
             HaSuspend(balancer, host.open_rtnetlink),

@@ -31,6 +31,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL
 from keepalive_py.kernel.links import Rtnetlink, iproute
 from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel_resources import GROUPS_CHAINS, VRRP_CHAINS
 from keepalive_py.node import bound_addresses
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.system import identity, keeper
@@ -134,7 +135,7 @@ async def _services(state: StateDirectory) -> AsyncIterator[str]:
                 else f"left the service {key}: not recorded as ours"
             )
     if has_nftables:
-        signed = nft_inventory.signed(nft_inventory.VRRP_CHAINS | nft_inventory.MARK_CHAINS, None)
+        signed = nft_inventory.signed(VRRP_CHAINS | GROUPS_CHAINS, None)
         nft_inventory.remove(tables := sorted((*nft_inventory.named(None), *signed)), None)
         for each in tables:
             yield f"removed the nftables table {each}"

@@ -31,6 +31,7 @@ from keepalive_py.dataplane import AUTO, IPVS, agent_of, choose
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.observer.counter_source import CounterSource
@@ -79,13 +80,17 @@ class Host(BasicHost):
         return PythonChecks(engine)
 
     def create_client_source(
-        self, capabilities: Capabilities, relay: Relay, reschedule: Callable[[float], None]
+        self,
+        capabilities: Capabilities,
+        relay: Relay,
+        tables: TableKeeper,
+        reschedule: Callable[[float], None],
     ) -> Source:
         if lack := capabilities.lack(HANDSHAKE_RULES):
             log.info(f"observe_clients uses the counters of IPVS, and no refusal is held back: {lack}")
             # The FULLNAT kernel keeps a repeated SYN with its server while that is in the table.
             return CounterSource(reschedule if capabilities.forwarder == IPVS else None)
-        return KernelSource(capabilities.forwarder, relay, reschedule)
+        return KernelSource(capabilities.forwarder, relay, tables, reschedule)
 
     def is_takeover(self) -> bool:
         return is_takeover()

@@ -13,8 +13,8 @@ from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, without_vrrp
 from keepalive_py.dataclasses import fields, replace
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nftables import TABLE
 from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel_resources import FULLNAT_TABLE
 from keepalive_py.system.state_directory import state_directory
 
 __all__ = ["is_vrrp_only", "starts_vrrp_only"]
@@ -44,7 +44,7 @@ def _has_balancer_tables() -> bool:
     """A saved ruleset can bring them back long after the last virtual server has gone."""
     try:
         with contextlib.closing(NfTables()) as kernel:
-            return any(name.startswith(TABLE) for name in kernel.table_flags())
+            return any(name.startswith(FULLNAT_TABLE) for name in kernel.table_flags())
     except (KeepaliveError, OSError):
         return False
 

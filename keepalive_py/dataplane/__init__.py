@@ -43,8 +43,8 @@ from keepalive_py.dataplane.ipvs_socket import IPVS_FEATURES
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_table import has_table
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.problem import Problem
 from keepalive_py.system import entropy, keeper

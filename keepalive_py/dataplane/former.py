@@ -15,9 +15,9 @@ from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nft_objects import TableCodec
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.nft_table import has_table
+from keepalive_py.kernel_resources import FLOW_TABLE, SERVICES_TABLE
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.plan.table import ServiceKey
@@ -67,7 +67,7 @@ async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
         return []
     with contextlib.closing(ServiceTable(namespace)) as table:
         keys = list(table.read().services)
-        table.transact([*TableCodec(nftables.FLOW_TABLE).deletion(), *table.codec.deletion()])
+        table.transact([*TableCodec(FLOW_TABLE).deletion(), *table.codec.deletion()])
     return keys
 
 

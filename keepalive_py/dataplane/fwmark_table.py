@@ -23,9 +23,10 @@ from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, encode_endpoint, target_fields
-from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import NFPROTO
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.plan.table import FwmarkRange, ServiceKey
@@ -105,7 +106,9 @@ class FwmarkTable(NamedTable):
             built.sets[MAPS[protocol]] = Set(target, (rule.MARK,), flags=flags, has_counters=has_counters)
             marking = rule.load(*target) + rule.look_up(MAPS[protocol]) + rule.store(rule.MARK)
             rules.append(rule.of_protocol(protocol) + marking + rule.COUNT * has_counters + rule.RETURN)
-        built.chains[CHAIN] = Chain(tuple(rules), Hook("filter", objects.INPUT, self._settings.priority))
+        built.chains[CHAIN] = Chain(
+            tuple(rules), Hooks.GROUP_MARKS._replace(priority=self._settings.priority)
+        )
         for key in keys:
             for each in marked.get(key, ()):
                 ends = (

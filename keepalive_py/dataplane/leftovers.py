@@ -1,7 +1,7 @@
 """Removes from our nf_tables tables what the configuration does not have.
 
 An earlier process may have left it, or a saved ruleset has brought it back, at a boot or while we run. A
-table that is in use is kept exact by its own component.
+table that is in use is kept exact by the `TableKeeper`.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks import session_replication
 from keepalive_py.config.blocks.flowtable import flowtable_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS, NFTABLES, session_rules
+from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.access import table as access
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.claims import EVERYTHING
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.layer import Layer
-from keepalive_py.dataplane.nftables import FLOW_TABLE
 from keepalive_py.dataplane.session_rules.component import needs_rules
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.dataplane.table_managers import OURS, find_conflicts
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.kernel import nft_inventory
-from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE, PRIVATE, RELAY_TABLE, SERVICES_TABLE
-from keepalive_py.kernel.nft_inventory import MARK_CHAINS, OwnTable
+from keepalive_py.kernel.nft_inventory import OwnTable
+from keepalive_py.kernel_resources import ACCESS_TABLE, FLUSH_GUARD, GROUPS_CHAINS, PRIVATE, TABLES, Use
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -37,19 +37,21 @@ FAILURE: Final = Problem(
 )
 
 
-def _needs(config: Config, *, in_ipvs: bool) -> dict[str, object]:
-    """Return for each table whether the configuration may need it."""
-    replication = session_replication.session_replication_of(config.extensions)
-    return {
-        SERVICES_TABLE: config.virtual_servers and not in_ipvs,
-        FLOW_TABLE: config.virtual_servers and not in_ipvs and flowtable_of(config.extensions),
-        CLIENTS_TABLE: any(vs.observe_clients for vs in config.virtual_servers),
-        RELAY_TABLE: any(vs.observe_clients or vs.check_via_service for vs in config.virtual_servers),
-        session_replication.TABLE: replication,
-        **dict.fromkeys(session_rules.TABLES, needs_rules(config, in_ipvs=in_ipvs)),
-        session_rules.FLUSH_GUARD.removesuffix(PRIVATE): False,  # that of 0.3.0 outlives its daemon
-        access.TABLE: Policies(config).guarded,
+def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
+    """Return the tables that the configuration cannot need."""
+    needs = {
+        Use.SERVICES: config.virtual_servers and not in_ipvs,
+        Use.FLOWTABLE: config.virtual_servers and not in_ipvs and flowtable_of(config.extensions),
+        Use.OBSERVING: any(vs.observe_clients for vs in config.virtual_servers),
+        Use.RELAYING: any(vs.observe_clients or vs.check_via_service for vs in config.virtual_servers),
+        Use.REPLICATION: session_replication.session_replication_of(config.extensions),
+        Use.SESSIONS: needs_rules(config, in_ipvs=in_ipvs),
+        Use.ACCESS: Policies(config).guarded,
+        # These have writers that remove them.
+        **dict.fromkeys((Use.FULLNAT, Use.GROUPS, Use.VRRP, Use.DOCTOR), True),
     }
+    # The flush guard of 0.3.0 has no owner, and outlives its daemon.
+    return {FLUSH_GUARD.removesuffix(PRIVATE), *(name for name, use in TABLES.items() if not needs[use])}
 
 
 class Leftovers(Component):
@@ -57,12 +59,10 @@ class Leftovers(Component):
 
     name = "leftovers"
 
-    def __init__(self, writer: TableWriter, *, balances: bool) -> None:
+    def __init__(self, writer: TableWriter, keeper: TableKeeper, *, balances: bool) -> None:
         self._writer, self._condition = writer, Condition()
-        self._is_active = False
-        if balances and (layer := snat_layer(writer.dataplane)) is not None:
-            self._is_active = True
-            layer.on_foreign_change.append(self._condition.wake)
+        self._is_active = balances and snat_layer(writer.dataplane) is not None
+        keeper.on_foreign_change.append(self._condition.wake)
         self._config = Config()
         self._unneeded: set[str] = set()
         self._generation = -1  # of the kernel's tables at the last search
@@ -74,9 +74,9 @@ class Leftovers(Component):
 
     async def configure(self, config: Config) -> None:
         if self._is_active:
-            needs = await asyncio.to_thread(_needs, config, in_ipvs=self._writer.dataplane.name == IPVS)
+            in_ipvs = self._writer.dataplane.name == IPVS
+            self._unneeded = await asyncio.to_thread(_unneeded, config, in_ipvs=in_ipvs)
             self._config, self._generation = config, -1
-            self._unneeded = {name for name, is_needed in needs.items() if not is_needed}
             every = CHECK_INTERVAL if config.virtual_servers else None
             await self._condition.keep(self._remove, FAILURE, every=every)
 
@@ -109,7 +109,7 @@ class Leftovers(Component):
                 await writer.dataplane.apply([DeleteService(key) for key in gone])
         tables = await asyncio.to_thread(self._find_tables)
         # Not in the thread, which would go on while a reload begins to use one of them.
-        for table in sorted(tables, key=lambda each: each.name == access.TABLE):
+        for table in sorted(tables, key=lambda each: each.name == ACCESS_TABLE):
             if not self._is_in_use(table):
                 nft_inventory.remove([table], namespace)
                 log.info(f"Removed the nftables table {table}, which the configuration does not need")
@@ -129,12 +129,12 @@ class Leftovers(Component):
         tables = [each for each in nft_inventory.named(namespace) if each.name in self._unneeded]
         if self._generation == -1:  # this reads the chains of the host's tables
             in_use = settings.nftables_ipvs if self._writer.dataplane.supports_fwmarks else None
-            tables += (each for each in nft_inventory.signed(MARK_CHAINS, namespace) if each.name != in_use)
+            tables += (each for each in nft_inventory.signed(GROUPS_CHAINS, namespace) if each.name != in_use)
         return tables
 
     def _is_in_use(self, table: OwnTable) -> bool:
         """The lists stay as long as a service of theirs that is not ours."""
-        if table.name != access.TABLE:
+        if table.name != ACCESS_TABLE:
             return False
         mirror, namespace = self._writer.mirror, self._config.global_defs.net_namespace_ipvs
         others = access.guarded_services(namespace).difference(mirror.owned)

@@ -15,8 +15,8 @@ from typing import Final
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.diagnosis.half_open import HalfOpenTracker, Target
 from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, kind_of
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table

@@ -18,8 +18,8 @@ from keepalive_py.diagnosis.services import TRANSLATED, Server
 from keepalive_py.diagnosis.watch import Connection, is_held_back
 from keepalive_py.kernel.codecs.nft_rules import Change, Table, change_of, rule_name
 from keepalive_py.kernel.codecs.nft_trace import DROP, Trace
-from keepalive_py.kernel.codecs.nftables import TABLE
 from keepalive_py.kernel.host_network import Arrival
+from keepalive_py.kernel_resources import PREFIX
 from keepalive_py.net import Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.wire.tcp import RST
@@ -289,7 +289,7 @@ class TraceChecks:
     def _changes(self, trace: Trace) -> Iterator[tuple[Change, str]]:
         """Yield the rules of the operator that have changed a packet."""
         for event in trace.events:
-            if event.handle and not event.table.startswith(TABLE):
+            if event.handle and not event.table.startswith(PREFIX):
                 table = Table(event.family, event.table)
                 for rule in self._checks.ruleset.rules(table, event.chain):
                     if rule.handle == event.handle and (change := change_of(rule)):
@@ -313,7 +313,7 @@ class TraceChecks:
 
 
 def _is_dropped_by_operator(trace: Trace) -> bool:
-    return trace.is_ended_by_rule and not trace.events[-1].table.startswith(TABLE)
+    return trace.is_ended_by_rule and not trace.events[-1].table.startswith(PREFIX)
 
 
 def hidden_clients(where: str, evidence: str) -> Finding:

@@ -8,12 +8,12 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from keepalive_py.config.blocks import session_replication
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.kernel.codecs.nft_trace import Trace
 from keepalive_py.kernel.nft_tracer import Tracer
+from keepalive_py.kernel_resources import REPLICATION_TABLE
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
 
@@ -104,7 +104,7 @@ def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: flo
 
 def is_held_back(trace: Trace) -> bool:
     """Return whether session replication has dropped a packet, to put its entry right for the retransmit."""
-    return trace.is_ended_by_rule and trace.events[-1].table == session_replication.TABLE
+    return trace.is_ended_by_rule and trace.events[-1].table == REPLICATION_TABLE
 
 
 def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:

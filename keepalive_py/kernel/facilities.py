@@ -7,7 +7,6 @@ import contextlib
 import enum
 import errno
 import os
-from typing import Final
 
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel import nft_socket, sysctls
@@ -15,16 +14,15 @@ from keepalive_py.kernel.bpf import syscall
 from keepalive_py.kernel.codecs import ipvs
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
 from keepalive_py.kernel.generic_netlink import GenericNetlink
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import TRIAL_TABLE, Hooks
 from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
 
 __all__ = ["Facility", "find_lack"]
-
-TRIAL: Final = "keepalive_py_trial"  # a table that is never committed
 
 
 class Facility(enum.Enum):
@@ -67,7 +65,7 @@ def _ask(facility: Facility) -> str:
             return _ask_for_ipv6()
         case _:
             nft_socket.forget_absence()
-            with contextlib.closing(NamedTable(TRIAL)) as table:
+            with contextlib.closing(NamedTable(TRIAL_TABLE)) as table:
                 creation = [*table.replacement(), *table.codec.changes(Objects(), _sample(facility))]
                 table.transact(creation, commit=False)
     return ""
@@ -89,7 +87,7 @@ def _sample(facility: Facility) -> Objects:
             table.sets["sample"] = Set((address,), flags=objects.SET_DYNAMIC)
             text = rule.FROM_THIS_HOST + rule.next_number(2, 0) + rule.delete_from("sample")
         case Facility.NAT:
-            hook = Hook("nat", objects.POSTROUTING, 100)
+            hook = Hooks.LOCAL_ADDRESS
             text = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)
         case Facility.QUEUE:
             text = rule.load(address) + rule.queue_to(0)

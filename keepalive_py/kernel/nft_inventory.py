@@ -13,11 +13,10 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import TABLE_OWNER, TableCodec, decode_comment
 from keepalive_py.kernel.nft_socket import NfTables
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import PREFIX
 from keepalive_py.net import Family
 
 FAMILIES: Final = {nft.NFPROTO_INET: "inet", nft.NFPROTO[Family.INET]: "ip", nft.NFPROTO[Family.INET6]: "ip6"}
-MARK_CHAINS: Final = frozenset({"in"})
-VRRP_CHAINS: Final = frozenset({"in", "out", "vmac_reports"})
 DIGEST: Final = re.compile("[0-9a-f]{8}")
 
 
@@ -42,7 +41,7 @@ def named(namespace: str | None) -> list[OwnTable]:
     """Return the tables that have our name. Those with an owner are left out, because they end with it."""
     with contextlib.closing(NfTables(namespace)) as kernel:
         found = kernel.table_flags().items()
-    return [OwnTable(name) for name, flags in found if name.startswith(nft.TABLE) and not flags & TABLE_OWNER]
+    return [OwnTable(name) for name, flags in found if name.startswith(PREFIX) and not flags & TABLE_OWNER]
 
 
 def signed(chains: frozenset[str], namespace: str | None) -> Iterator[OwnTable]:

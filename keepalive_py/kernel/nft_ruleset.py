@@ -23,6 +23,7 @@ from keepalive_py.kernel.codecs.nft_rules import (
 )
 from keepalive_py.kernel.codecs.nftables import Fields, Value, number_in, text_of
 from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel_resources import PREFIX
 
 FAMILIES: Final = (1, 2, 10)  # inet, ip, ip6
 NFPROTO_ARP: Final = 3
@@ -50,7 +51,7 @@ class KernelRuleset(NfTables):
             name
             for fields in self._list(wire.GET_TABLE, wire.TABLE_OF, family)
             if not number_in(fields, "flags") & TABLE_DORMANT
-            and not (name := text_of(fields["table"])).startswith(wire.TABLE)
+            and not (name := text_of(fields["table"])).startswith(PREFIX)
         }
         for fields in self._list(wire.GET_CHAIN, wire.CHAIN, family) if tables else ():
             if (table := text_of(fields["table"])) in tables and "hook" in fields:

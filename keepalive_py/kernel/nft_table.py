@@ -15,6 +15,7 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
 from keepalive_py.kernel.nft_socket import NfTables, RulesUnsupported
+from keepalive_py.kernel_resources import PRIVATE
 
 # For an unknown expression, hook or family, and before Linux 4.1 for our registers.
 UNSUPPORTED = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ERANGE)
@@ -109,7 +110,7 @@ class NamedTable(NfTables):
         if self._handle:
             self._note_flush(self.read_handle())
         if self._was_flushed:
-            self.codec.suffix = nft.PRIVATE
+            self.codec.suffix = PRIVATE
         self._is_replacing = True
         return [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
 
@@ -183,13 +184,13 @@ class NamedTable(NfTables):
         self._adopt_suffix(sets)
         for stored, flags in sets.items():
             found.is_active &= stored.endswith(self.codec.suffix)
-            name = stored.removesuffix(nft.PRIVATE)
+            name = stored.removesuffix(PRIVATE)
             is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
             found.sets[name] = {} if is_skipped else self.elements(name)
         return found
 
     def _adopt_suffix(self, sets: Iterable[str]) -> None:
-        self.codec.suffix = nft.PRIVATE if any(name.endswith(nft.PRIVATE) for name in sets) else ""
+        self.codec.suffix = PRIVATE if any(name.endswith(PRIVATE) for name in sets) else ""
 
     def lookups(self) -> dict[str, list[str]]:
         """Return for each rule, by chain, the set that it uses or "". By them a table is known whose rules
@@ -201,7 +202,7 @@ class NamedTable(NfTables):
         if chains:
             self._handle = self._handle or self.read_handle()
             self._adopt_suffix(itertools.chain.from_iterable(chains.values()))
-        return {name: [each.removesuffix(nft.PRIVATE) for each in sets] for name, sets in chains.items()}
+        return {name: [each.removesuffix(PRIVATE) for each in sets] for name, sets in chains.items()}
 
     def describe(self, kind: int, layout: nft.Layout) -> Iterator[nft.Fields]:
         """Yield the attributes of each object of one kind, such as GET_CHAIN."""
@@ -219,7 +220,7 @@ class NamedTable(NfTables):
 
     def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
         """A reader that has not listed the table does not know which of the two names a set has."""
-        suffixes = (nft.PRIVATE, "") if self.codec.suffix else ("", nft.PRIVATE)
+        suffixes = (PRIVATE, "") if self.codec.suffix else ("", PRIVATE)
         dumps = (self._dump(self.codec.dump(nft.GET_ELEMENT, name + suffix)) for suffix in suffixes)
         return itertools.chain.from_iterable(map(objects.split_elements, next(filter(None, dumps), ())))
 

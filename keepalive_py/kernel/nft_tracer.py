@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import nft_trace
 from keepalive_py.kernel.codecs.nft_objects import TABLE_OWNER, Objects, TableCodec
-from keepalive_py.kernel.codecs.nftables import TABLE, owned_name
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_socket import NfTables
+from keepalive_py.kernel_resources import DOCTOR_TABLE, PRIVATE
 from keepalive_py.net import Address
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Tracer:
         with_conntrack: bool,
     ) -> None:  # fmt: skip
         """Start in the network namespace of the calling thread. Raises KeepaliveError, OSError."""
-        codec = TableCodec(owned_name(f"{TABLE}_doctor_{secrets.token_hex(4)}"))
+        codec = TableCodec(f"{DOCTOR_TABLE}_{secrets.token_hex(4)}{PRIVATE}")
         self.traces = nft_trace.Traces(codec.name)
         self.is_complete = True
         self._count = 0

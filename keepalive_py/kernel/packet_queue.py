@@ -15,6 +15,7 @@ from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLM_F_ACK, attribute, netfilter_message
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.kernel_resources import QUEUES
 
 PACKET, VERDICT, CONFIG = (3 << 8 | kind for kind in range(3))
 PACKET_HEADER, VERDICT_HEADER, MARK, PAYLOAD = 1, 2, 3, 10  # enum nfqnl_attr_type
@@ -22,7 +23,6 @@ PACKET_HEADER, VERDICT_HEADER, MARK, PAYLOAD = 1, 2, 3, 10  # enum nfqnl_attr_ty
 BIND: Final = (
     attribute(1, b"\1\0\0\0") + attribute(2, struct.pack(">IB", 0xFFFF, 2)) + attribute(3, (8192).to_bytes(4))
 )
-NUMBERS: Final = range(47840, 47856)  # the first free one is used
 BATCH_SIZE: Final = 256
 
 
@@ -37,7 +37,7 @@ class PacketQueue:
 
     def __init__(self) -> None:
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
-        for self.number in NUMBERS:
+        for self.number in QUEUES:
             sequence = self._socket.reserve(1)
             self._socket.send(
                 netfilter_message(CONFIG, NLM_F_ACK, BIND, resource=self.number, sequence=sequence)

@@ -25,7 +25,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 __all__ = ["Observer"]
 
-REPAIR_INTERVAL, READ_INTERVAL = 1.0, 2.0  # s
+STUCK_INTERVAL, READ_INTERVAL = 1.0, 2.0  # s
 READ_PAUSE: Final = 250  # times the processor time of the last reading of all counters
 UNOBSERVED: Final = Problem(
     "clients_unobserved",
@@ -84,7 +84,7 @@ class Observer(Component):
             for service in services
             if not all(map(is_observable, service.vs.real_servers))
         ]
-        await self._rules.keep(self._keep_rules, UNOBSERVED, every=REPAIR_INTERVAL)
+        await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)
         self._readings.start(self._read, UNOBSERVED, every=lambda: self._read_pause)

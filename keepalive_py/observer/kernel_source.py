@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import socket
-import threading
 import time
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Final
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataplane import IPVS, NFTABLES, flows
+from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.kernel.codecs.nftables import CLIENTS_TABLE
+from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import CLIENTS_TABLE, OBSERVER_BEAT
 from keepalive_py.net import Protocol
 from keepalive_py.observer import rules
 from keepalive_py.observer.relay import Relay
@@ -30,53 +30,45 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 POLL_INTERVAL, MAX_POLL_INTERVAL = 0.05, 0.25  # s
 POLL_PAUSE: Final = 50  # times the processor time of the last poll
-DISCARD: Final = ("127.0.0.1", 9)  # our rule drops the heartbeat before it gets there
+DISCARD: Final = 9  # the port; our rule drops the heartbeat before it gets there
 
 
 class KernelSource(Sockets):
     """A `Source`. `reschedule` has IPVS choose again for a SYN whose server has weight 0."""
 
-    def __init__(self, dataplane: str, relay: Relay, reschedule: Callable[[float], None]) -> None:
+    def __init__(
+        self, dataplane: str, relay: Relay, keeper: TableKeeper, reschedule: Callable[[float], None]
+    ) -> None:
         super().__init__(relay)
         self._dataplane, self._reschedule = dataplane, reschedule
         self._members, self._base = Members(), Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
         self._exempt: list[ServiceKey] = []
-        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
-        self._table: NamedTable | None = None  # for threads
+        self._table, self._wanted = KeptTable(keeper, CLIENTS_TABLE, adopts=False, every=1), Objects()
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
-        self._heartbeat: socket.socket | None = None
+        self._heartbeat: Heartbeat | None = None
         self._pause, self._beat_at = POLL_INTERVAL, 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         if self._dataplane not in (IPVS, NFTABLES):
             raise KeepaliveError(f"the kernel does not see the packets of the dataplane {self._dataplane}")
         self._namespace = config.global_defs.net_namespace_ipvs
-        table = self._table = self._table or NamedTable(CLIENTS_TABLE, self._namespace)
-        reader = self._reader = self._reader or NamedTable(CLIENTS_TABLE, self._namespace)
-        reader.codec = table.codec
-
-        def write() -> None:
-            with self._lock:
-                if members is not self._members:
-                    self._base, self._members, self._released = self._build(config, members), members, None
-                if released == self._released:
-                    table.repair()
-                else:
-                    self._released = None
-                    table.keep(rules.with_released(self._base, released), adopts=False)
-                    self._released = released
-
-        with short_switch_interval():
-            await asyncio.to_thread(write)
+        if members is not self._members:
+            with short_switch_interval():
+                self._base, self._exempt = await asyncio.to_thread(self._build, config, members)
+            self._members, self._released = members, None
+        if released != self._released:
+            self._wanted, self._released = rules.with_released(self._base, released), released
+        await self._table.write(self._wanted, self._namespace)
+        if self._reader is None and self._table.kernel is not None:
+            self._reader = NamedTable(CLIENTS_TABLE, self._namespace)
+            self._reader.codec = self._table.kernel.codec
         if any(service.vs.redispatch for service in members.services):
-            self._heartbeat = self._heartbeat or self._open(socket.AF_INET, socket.SOCK_DGRAM)
-            self._heartbeat.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, rules.HEARTBEAT_MARK)
-            self._beat()
-            if not any(reader.expirations("running")) and reader.exists():
+            self._heartbeat = self._heartbeat or Heartbeat(OBSERVER_BEAT, DISCARD, self._namespace)
+            if not await self._table.use(partial(_hears, self._heartbeat)):
                 raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
-    def _build(self, config: Config, members: Members) -> Objects:
+    def _build(self, config: Config, members: Members) -> tuple[Objects, list[ServiceKey]]:
         blocks = [service.vs for service in members.services]
         methods = {rs.forwarding for vs in blocks for rs in vs.real_servers}
         options = rules.Options(
@@ -87,22 +79,17 @@ class KernelSource(Sockets):
             redispatches=any(vs.redispatch for vs in blocks),
         )
         exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
-        self._exempt = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
+        of_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
         observed = (key for vs in blocks for key in service_keys(vs, config))
-        return rules.table(members.by_way, observed, options, self._exempt)
-
-    def _beat(self) -> None:
-        self._beat_at = time.monotonic()
-        if self._heartbeat is not None:
-            with contextlib.suppress(OSError):
-                self._heartbeat.sendto(b"", DISCARD)
+        return rules.table(members.by_way, observed, options, of_tcp), of_tcp
 
     async def waiting(self) -> dict[Target, float]:
         await asyncio.sleep(self._pause)
         if self._reader is None:
             return {}
-        if time.monotonic() - self._beat_at > rules.HEARTBEAT_TIME / 4:
-            self._beat()
+        if self._heartbeat is not None and time.monotonic() - self._beat_at > rules.HEARTBEAT_TIME / 4:
+            self._beat_at = time.monotonic()
+            self._heartbeat.send()
         began = time.thread_time()
         found = {
             Target(way, key): rules.WAIT_TIME - left / 1000
@@ -125,25 +112,22 @@ class KernelSource(Sockets):
         return counts._replace(known=read("known")[0], refused=read("refused")[0] + read("icmp_refused")[0])
 
     def read_all(self) -> Reading:
+        return self._table.use_blocking(self._read_all) if self._table.kernel else Reading({}, {}, {})
+
+    def _read_all(self, table: NamedTable) -> Reading:
+        sets, ways = self._base.sets, self._members.by_way
+
         def read(name: str) -> dict[bytes, int]:
-            if self._table is None or name not in self._base.sets:
-                return {}
-            return {key: packets for key, (packets, _) in self._table.counters(name).items()}
+            return {key: n for key, (n, _) in table.counters(name).items()} if name in sets else {}
 
         def of_targets(word: str, port: bytes = b"") -> dict[Target, int]:
-            ways = self._members.by_way
             return {
                 Target(way, key + port): n for way in ways for key, n in read(f"{word}_{way.name}").items()
             }
 
-        with self._lock:
-            kinds = KINDS.values()
-            arrived = {
-                kind.decode(key): n for kind in kinds for key, n in read(f"arrived_{kind.name}").items()
-            }
-            return Reading(
-                arrived, of_targets("begun") | of_targets("others", bytes(4)), of_targets("completed")
-            )
+        kinds = KINDS.values()
+        arrived = {kind.decode(key): n for kind in kinds for key, n in read(f"arrived_{kind.name}").items()}
+        return Reading(arrived, of_targets("begun") | of_targets("others", bytes(4)), of_targets("completed"))
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
@@ -155,16 +139,15 @@ class KernelSource(Sockets):
                 )
 
     async def close(self) -> None:
-        table, opened = self._table, (self._reader, self._heartbeat)
-        self._table = self._reader = self._heartbeat = None
-        for each in opened:
+        for each in (self._reader, self._heartbeat):
             if each is not None:
                 each.close()
+        self._reader = self._heartbeat = None
+        self._members, self._base = Members(), Objects()
+        await self._table.close(keep_table=False)
 
-        def remove(table: NamedTable) -> None:
-            with self._lock, contextlib.closing(table):
-                self._members, self._base = Members(), Objects()
-                table.remove()
 
-        if table is not None:
-            await asyncio.to_thread(remove, table)
+def _hears(heartbeat: Heartbeat, table: NamedTable) -> bool:
+    """A table that another program has just changed proves nothing."""
+    heartbeat.send()
+    return any(table.expirations("running")) or table.repair()

@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import socket
 import struct
+import time
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 from typing import Final
@@ -24,14 +25,15 @@ from keepalive_py.config.keywords.clients import DIRECT, ServicePath, path_to, r
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.dataplane import DPVS, IPVS
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
+from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
-from keepalive_py.kernel.codecs.nftables import DIGIT, RELAY_TABLE
-from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT
 from keepalive_py.kernel.packet_queue import PacketQueue, Queued
+from keepalive_py.kernel_resources import PREROUTING, PROBE_MARK, RELAY_TABLE, RESENT_MARK, Hooks
 from keepalive_py.net import Address, Family, Protocol, family_of
 from keepalive_py.observer.relay_flows import FLOW_TIME, Flows, Segment, on_the_wire
 from keepalive_py.problem import Problem
@@ -39,10 +41,6 @@ from keepalive_py.system.conditions import Condition
 
 __all__ = ["Relay"]
 
-PROBE_MARK, RESENT_MARK = 0x6B700050, 0x6B700051
-REPAIR_INTERVAL: Final = 0.5  # s
-# Before conntrack, and after the firewall and source NAT.
-ARRIVE, LEAVE = Hook("filter", objects.PREROUTING, -310), Hook("filter", objects.POSTROUTING, 400)
 FAILURE: Final = Problem(
     "check_not_via_service",
     "checks and probes cannot reach the virtual address of DR and TUN servers; checks go to their own",
@@ -55,7 +53,7 @@ class Relay(Component):
 
     name = "relay"
 
-    def __init__(self, dataplane: str, capabilities: Capabilities) -> None:
+    def __init__(self, dataplane: str, capabilities: Capabilities, keeper: TableKeeper) -> None:
         self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition, self._gaps = Condition(), Condition()
@@ -63,10 +61,11 @@ class Relay(Component):
         self._probes: dict[bytes, ServicePath] = {}  # by their server and our port
         self._flows = Flows()
         self._opened = contextlib.ExitStack()
-        self._kernel: tuple[PacketQueue, NamedTable] | None = None
+        self._queue: PacketQueue | None = None
+        self._table = KeptTable(keeper, RELAY_TABLE, self._condition)
         self._senders: dict[int, socket.socket] = {}
         self._families: set[Family] = set()
-        self._is_written = self._is_apart = False
+        self._is_apart = False
 
     async def prepare(self, config: Config) -> None:
         """The checks of both configurations run during a reload."""
@@ -89,23 +88,24 @@ class Relay(Component):
                     remedy = "give this virtual server `check_via_service off`"
                     gaps.append(Problem(FAILURE.kind, what, vs_name(vs), obstacle, remedy))
         self._gaps.set(dict.fromkeys(gaps))
-        self._paths, self._families, self._is_written = paths, families, False
+        self._paths, self._families = paths, families
         self._is_apart = config.global_defs.net_namespace_ipvs is not None
         is_impossible = any(map(self._capabilities.lack, (RELAYED_CHECKS, RELAYED_PROBES)))
         if families and self._is_active and not is_impossible:
-            await self._condition.keep(self._keep, FAILURE, every=REPAIR_INTERVAL)
+            await self._condition.keep(self._keep, FAILURE)
         else:
             await self.close(keep_table=False)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
-        self._kernel, self._senders, self._is_written = None, {}, False
-        self._opened.close()
+        self._queue, self._senders = None, {}
+        with self._opened:
+            await self._table.close(keep_table=False)
 
     @contextlib.contextmanager
     def carrying(self, probe: socket.socket, virtual: Address, rs: RealServer) -> Iterator[None]:
         """Take the connection of a bound socket to a virtual address. Raises KeepaliveError, OSError."""
-        if self._kernel is None or self._condition.problems or self._is_apart:
+        if self._queue is None or self._condition.problems or self._is_apart:
             raise KeepaliveError("probes cannot reach the virtual address of a DR or TUN server")
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, PROBE_MARK)
         name = rs.endpoint.address.packed + probe.getsockname()[1].to_bytes(2)
@@ -117,30 +117,23 @@ class Relay(Component):
 
     async def _keep(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._kernel is None:
-            with contextlib.ExitStack() as stack:
-                queue = stack.enter_context(contextlib.closing(PacketQueue()))
-                table = stack.enter_context(contextlib.closing(NamedTable(RELAY_TABLE)))
-                stack.callback(table.remove)
-                loop.add_reader(queue.fileno(), queue.serve, self._relay)
-                stack.callback(loop.remove_reader, queue.fileno())
-                self._kernel, self._opened = (queue, table), stack.pop_all()
+        if self._queue is None:
+            self._queue = queue = self._opened.enter_context(contextlib.closing(PacketQueue()))
+            loop.add_reader(queue.fileno(), queue.serve, self._relay)
+            self._opened.callback(loop.remove_reader, queue.fileno())
         for family in self._families - self._senders.keys():
             sender = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW)
             self._opened.enter_context(sender).setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT_MARK)
             self._senders[family] = sender
-        queue, table = self._kernel
-        if self._is_written:
-            table.repair()
-        else:
-            table.keep(_table((PROBE_MARK, RESENT_MARK, *self._paths), self._families, queue.number))
-            self._is_written = True
-        self._flows.expire(loop.time())
+        await self._table.write(
+            _table((PROBE_MARK, RESENT_MARK, *self._paths), self._families, self._queue.number)
+        )
 
     def _relay(self, queued: Queued) -> bytes | None:
         """Return the packet that goes on, or None."""
         segment = Segment.decode(queued.packet)
-        if queued.hook == objects.PREROUTING:
+        self._flows.expire(time.monotonic())
+        if queued.hook == PREROUTING:
             return self._flows.restore(segment) or queued.packet
         new = self._paths.get(queued.mark)
         if queued.mark == PROBE_MARK:
@@ -169,5 +162,8 @@ def _table(marks: Collection[int], families: Collection[Family], number: int) ->
         arrive.append(
             tcp + rule.load(destination, port, source_port) + rule.is_in(name) + rule.queue_to(number)
         )
-    built.chains = {"arrive": Chain(tuple(arrive), ARRIVE), "leave": Chain(tuple(leave), LEAVE)}
+    built.chains = {
+        "arrive": Chain(tuple(arrive), Hooks.RELAY_ANSWER),
+        "leave": Chain(tuple(leave), Hooks.RELAY_REQUEST),
+    }
     return built

@@ -8,7 +8,11 @@ With NAT the server's first SYN-ACK completes a handshake. With DR and TUN we se
 A connection is `pending` until then, so that a repeated packet does not count.
 
 A connection's refusals are dropped for HOLD_TIME and pass afterwards, and only while the daemon's heartbeat
-arrives. That is a datagram, since a changed set would make every owner of a table compare it again.
+arrives.
+
+At its hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
+some 350 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
+`nat` see only the first packet.
 """
 
 from __future__ import annotations
@@ -20,10 +24,10 @@ from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN, Field, load
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, SLOT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, SLOT, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
+from keepalive_py.kernel_resources import OBSERVER_BEAT, PROXIED, Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.observer.targets import Way
 from keepalive_py.plan.table import ServiceKey
@@ -36,14 +40,7 @@ CLIENT_TIME: Final = 60  # for which a client is known to be answered
 ACK_TIME: Final = 5  # for which the end of a handshake is awaited
 HOLD_TIME, PASS_TIME, EXEMPT_TIME = 1.5, 8, 0.5
 HEARTBEAT_TIME: Final = 1
-HEARTBEAT_MARK: Final = 0x6B700042
 MAX_CLIENTS, MAX_CONNECTIONS = 4096, 1 << 16
-# At these hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
-# some 350 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
-# `nat` see only the first packet.
-FORWARD, OUTPUT = Hook("filter", objects.FORWARD, -50), Hook("filter", objects.OUTPUT, 50)
-LEAVE: Final = Hook("nat", objects.POSTROUTING, 75)
-ARRIVE_PRIORITY: Final = -95
 EXPIRING: Final = objects.SET_DYNAMIC | objects.SET_TIMEOUT
 TCP: Final = rule.of_protocol(Protocol.TCP)
 FLAGS: Final = SYN | ACK | RST | FIN
@@ -103,12 +100,12 @@ def table(
             leave += rules.requests("count", waits=False, counts=True)
         forward += rules.answers() if way.sees_answers else ()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
-    beat = rule.has_number(rule.MARK, HEARTBEAT_MARK) + CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
-    built.chains["output"] = Chain((*output, beat + rule.DROP), OUTPUT)
+    beat = rule.has_number(rule.MARK, OBSERVER_BEAT) + CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
+    built.chains["output"] = Chain((*output, beat + rule.DROP), Hooks.HANDSHAKES_OUT)
     if forward:
-        built.chains["forward"] = Chain((IS_PLAIN + ACCEPT, *forward), FORWARD)
+        built.chains["forward"] = Chain((IS_PLAIN + ACCEPT, *forward), Hooks.HANDSHAKES)
     if leave:
-        built.chains["leave"] = Chain(tuple(leave), LEAVE)
+        built.chains["leave"] = Chain(tuple(leave), Hooks.SYN_LEAVES)
     return built
 
 
@@ -152,7 +149,7 @@ def _count_arrivals(
         count = key + rule.count_in(counters, COUNT_TIME)
         rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(name) + count + ACCEPT)
     built.chains["arrived"] = Chain((*rules, ACCEPT))
-    hook = Hook("nat" if options.is_tracked else "filter", objects.PREROUTING, ARRIVE_PRIORITY)
+    hook = Hooks.ARRIVED_TRACKED if options.is_tracked else Hooks.ARRIVED
     built.chains["arrive"] = Chain((TCP + rule.tcp_flags(SYN, FLAGS) + rule.jump("arrived"),), hook)
 
 

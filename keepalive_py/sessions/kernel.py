@@ -15,9 +15,9 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel import namespaces
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.codecs.netlink import NETFILTER, NLMSG_DONE, NLMSG_ERROR, outcome
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, ReceiveOverflow
 from keepalive_py.kernel.nft_table import has_table
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.nftables import read_services

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 
-from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.sessions.proc import Services
 
 
@@ -15,7 +15,7 @@ def read_services(connections: int) -> Services:
     KeepaliveError, OSError."""
     services = Services(in_ipvs=False)
     services.connections[b"", 0] = connections
-    with contextlib.closing(NamedTable(nft.SERVICES_TABLE)) as table:
+    with contextlib.closing(NamedTable(SERVICES_TABLE)) as table:
         for kind in KINDS.values():
             for key in map(kind.decode, table.elements(kind.services)):
                 if key.endpoint is not None and key.protocol is not None:

@@ -28,6 +28,7 @@ from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
 from keepalive_py.net import Endpoint
@@ -235,7 +236,11 @@ class SimulatedHost(Host):
         return False
 
     def create_client_source(
-        self, capabilities: Capabilities, relay: Relay, reschedule: Callable[[float], None]
+        self,
+        capabilities: Capabilities,
+        relay: Relay,
+        tables: TableKeeper,
+        reschedule: Callable[[float], None],
     ) -> SimulatedClients:
         return self.clients
 

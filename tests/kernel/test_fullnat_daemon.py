@@ -28,8 +28,8 @@ from lab.fullnat import LOCAL, VIP, Fullnat
 from lab.needs import lacking, without_nat_by_nftables
 
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
-from keepalive_py.kernel.codecs.nftables import TABLE
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import FULLNAT_TABLE
 from keepalive_py.lab.waiting import equal, eventually
 
 LACKING = lacking("nft", "ip", "ipvsadm") or without_nat_by_nftables()
@@ -119,7 +119,7 @@ class Story:
 
     def rules(self) -> dict[str, list[str]]:
         """The local addresses of each service, as nft tells them; nothing else is in our table."""
-        if TABLE not in firewall.tables(self.lab.node):
+        if FULLNAT_TABLE not in firewall.tables(self.lab.node):
             return {}
         listed = json.loads(self.lab.node.output(["nft", "-j", "list table inet keepalive_py"]))["nftables"]
         chains: dict[str, list[str]] = {}
@@ -245,7 +245,7 @@ class Story:
         self.lab.node.output(["nft", "flush ruleset"])
 
     def somebody_takes_an_element(self) -> None:
-        with contextlib.closing(NamedTable(TABLE, str(self.lab.node.path))) as kernel:
+        with contextlib.closing(NamedTable(FULLNAT_TABLE, str(self.lab.node.path))) as kernel:
             kernel.lookups()  # after a flush the map has a name that nft cannot read
             kernel.transact(
                 list(kernel.codec.delete_elements("tcp4", [encode_endpoint(ip_address(VIP[4]), 81)]))

@@ -10,10 +10,10 @@ import time
 import pytest
 
 from keepalive_py.dataplane.access.rules import CLIENT_SETS, PASS_WITHOUT_SYN
-from keepalive_py.dataplane.access.table import OWNED_COPY
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import PREROUTING, Hook, digest
+from keepalive_py.kernel.codecs.nft_objects import digest
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import ACCESS_COPY, PREROUTING, Hook
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Family, Protocol
 from keepalive_py.system import upgrade
@@ -240,7 +240,7 @@ def test_one_table_outlasts_a_flush_and_the_other_the_daemon(chain):
     everything = firewall.tables(chain.node)
     with trying(chain) as connected:
         firewall.flush_ruleset(chain.node)
-        assert OWNED_COPY in firewall.tables(chain.node)
+        assert ACCESS_COPY in firewall.tables(chain.node)
         equal(lambda: firewall.tables(chain.node), everything, within=20, what="the tables")
         expect(chain, range(16, 20), VIP[4])
         chain.daemon.kill()

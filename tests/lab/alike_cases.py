@@ -11,8 +11,15 @@ import pytest
 
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.nft_objects import FORWARD, INPUT, POSTROUTING, PREROUTING, Hook
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, TABLE
+from keepalive_py.kernel_resources import (
+    FORWARD,
+    FULLNAT_TABLE,
+    INPUT,
+    POSTROUTING,
+    PREROUTING,
+    SERVICES_TABLE,
+    Hook,
+)
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Family, Protocol
 from keepalive_py.wire.icmp import checksum
@@ -106,7 +113,7 @@ def test_every_table_is_back_after_a_firewall_reload(chain):
     router += "virtual_ipaddress {\n10.2.0.77\n}\n}\n"
     group = f"global_defs {{\nnftables_ipvs\n}}\nvirtual_server_group g {{\n{VIP2[4]} 80\n}}\n"
     chain.run(router, group, service(), service(head="group g", method="NAT"))
-    wanted = {"keepalived", TABLE, "keepalived_ipvs" if is_ipvs(chain) else SERVICES_TABLE}
+    wanted = {"keepalived", FULLNAT_TABLE, "keepalived_ipvs" if is_ipvs(chain) else SERVICES_TABLE}
     equal(lambda: wanted & firewall.tables(chain.node), wanted, within=20, what="the tables")
     everything = firewall.tables(chain.node)
     firewall.flush_ruleset(chain.node)

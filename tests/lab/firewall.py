@@ -8,8 +8,9 @@ from pathlib import Path
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
-from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import Hook
 from keepalive_py.net import Family
 
 # For the tests that do need it: those of Debian 12 and 13, from tests/unpack-nft.

@@ -27,15 +27,16 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_ends,
     extract_server_ends,
 )
+from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import REPLICATION_BEAT
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.sessions.kernel import tracked
 from keepalive_py.sessions.replication import peer, replicator, rules, server, table, worker
-from keepalive_py.sessions.replication.heartbeat import Heartbeat
 from keepalive_py.sessions.replication.holdings import UNKNOWN
 from keepalive_py.sessions.replication.journal import Journal
 from keepalive_py.sessions.replication.messages import (
@@ -818,7 +819,7 @@ def test_other_programs_get_their_datagrams_on_loopback_and_no_heartbeat(pair, f
     with (
         space.call(socket.socket, family, socket.SOCK_DGRAM) as listener,
         space.call(socket.socket, family, socket.SOCK_DGRAM) as sender,
-        contextlib.closing(space.call(Heartbeat)) as heartbeat,
+        contextlib.closing(Heartbeat(REPLICATION_BEAT, 4784, str(space.path))) as heartbeat,
     ):
         listener.bind((address, port))
         listener.settimeout(TIMEOUT)

@@ -8,8 +8,8 @@ import socket
 import pytest
 from lab.chain import CHECK, CLIENT, LOCAL, POOLS, PORT, SERVERS, VIP, VIP2, ask, both, service
 
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, TABLE
 from keepalive_py.kernel.nft_table import NamedTable, has_table
+from keepalive_py.kernel_resources import FULLNAT_TABLE, SERVICES_TABLE
 from keepalive_py.lab.waiting import equal, eventually
 
 versions = pytest.mark.parametrize("version", [4, 6])
@@ -251,7 +251,7 @@ def test_a_restart_writes_nothing_and_a_stop_leaves_nothing(chain):
         assert table.generation() == generation + 2  # the owned table has ended, and is created and filled
     assert ask(connection) == before
     assert chain.daemon.stop() == 0
-    assert not [name for name in (TABLE, SERVICES_TABLE) if has_table(name, str(chain.node.path))]
+    assert not [name for name in (FULLNAT_TABLE, SERVICES_TABLE) if has_table(name, str(chain.node.path))]
 
 
 def test_a_deleted_table_is_restored_and_its_connections_go_on(chain):

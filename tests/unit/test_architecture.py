@@ -16,7 +16,7 @@ MAP = PACKAGE.parent / "docs" / "architecture.md"
 
 LAYERS = {
     "pure": {
-        "__init__", "dataclasses", "errors", "net", "printable", "problem", "aliases",
+        "__init__", "dataclasses", "errors", "net", "printable", "problem", "aliases", "kernel_resources",
         "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
     },
     "host": {"system", "sources", "kernel", "component"},

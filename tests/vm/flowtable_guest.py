@@ -7,7 +7,7 @@ from pathlib import Path
 from lab import firewall
 from lab.chain import VIP, Chain, ask, service
 
-from keepalive_py.dataplane.nftables import FLOW_TABLE
+from keepalive_py.kernel_resources import FLOW_TABLE
 from keepalive_py.lab import daemons
 from keepalive_py.lab.waiting import equal, eventually
 

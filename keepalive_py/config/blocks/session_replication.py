@@ -27,11 +27,10 @@ from keepalive_py.config.schema.value_types import HostFile, Integer, IpAddress,
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
-__all__ = ["LOCAL_INTERFACE", "TABLE", "SessionReplication", "session_replication_of"]
+__all__ = ["LOCAL_INTERFACE", "SessionReplication", "session_replication_of"]
 
 PORT: Final = 4784
 LOCAL_INTERFACE: Final = "kalocal"  # is up while this node can take the answers of real servers
-TABLE: Final = "keepalive_py_replication"  # of nftables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,16 +14,18 @@ from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.access import rules
 from keepalive_py.dataplane.access.connections import BarredConnections
 from keepalive_py.dataplane.access.policy import Policies
-from keepalive_py.dataplane.access.table import TABLE, AccessTables, existing, guarded_services
+from keepalive_py.dataplane.access.table import AccessTables, existing, guarded_services
 from keepalive_py.dataplane.capabilities import ACCESS_LISTS, Capabilities
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import has_table
+from keepalive_py.kernel_resources import ACCESS_TABLE
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -33,7 +35,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 T = TypeVar("T")
 
-CHECK_INTERVAL: Final = 0.5  # s between two looks for changes by other programs
+CHECK_INTERVAL: Final = 0.5  # s between two looks for connections of barred clients
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
 UNKNOWN: Final = Problem(
     "access_list_unprotected", "the state of the access lists is unknown", remedy="see the log"
@@ -46,9 +48,13 @@ class AccessLists(Component):
     name = "access lists"
 
     def __init__(
-        self, writer: TableWriter, marks: Callable[[], FwmarkAllocation], capabilities: Capabilities
+        self,
+        writer: TableWriter,
+        marks: Callable[[], FwmarkAllocation],
+        capabilities: Capabilities,
+        keeper: TableKeeper,
     ) -> None:
-        self._capabilities = capabilities
+        self._capabilities, self._keeper = capabilities, keeper
         self._writer, self._marks, self._dataplane = writer, marks, writer.dataplane.name
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
@@ -62,28 +68,42 @@ class AccessLists(Component):
         self._pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
+        self._has_failed = False  # the last repair
         self._error = ""  # why no list is in force
         self._unserved: list[tuple[Config, VirtualServer]] = []
         self._refused: dict[str, int] = {}
-        if (layer := snat_layer(writer.dataplane)) is not None:
-            layer.on_foreign_change.append(self._condition.wake)
-        if isinstance(layer, NftablesDataplane):
+        if isinstance(layer := snat_layer(writer.dataplane), NftablesDataplane):
             layer.before_each_change(self._restore)
 
     async def prepare(self, config: Config) -> None:
         """Put the lists in force before their services exist. Services that leave stay closed meanwhile."""
-        await self._condition.pause()
+        await self._pause_checks()
         self._policies = await asyncio.to_thread(Policies, config)
         await self._update(self._write, is_changing=True)
 
     async def configure(self, config: Config) -> None:
-        await self._condition.pause()
+        await self._pause_checks()
         await self._update(self._write)
         self._condition.set(self._find_problems())
         if (self._policies.guarded or self._lingering) and self._is_possible:
             await self._condition.keep(self._check, UNKNOWN, every=self._next_check, waits=False)
+            self._keeper.add(ACCESS_TABLE, self._keep_tables)
+
+    async def _pause_checks(self) -> None:
+        self._keeper.drop(ACCESS_TABLE)
+        await self._condition.pause()
+
+    async def _keep_tables(self) -> None:
+        """After a failure the next check writes the lists, or closes their services."""
+        try:
+            if not self._error and not self._has_failed:
+                await self._in_thread(self._repair_tables)
+        except Exception:
+            self._has_failed = True
+            self._condition.wake()
 
     async def close(self, *, keep_table: bool) -> None:
+        self._keeper.drop(ACCESS_TABLE)
         await self._condition.end()
         if (tables := self._tables) is not None:
             self._tables = None
@@ -155,12 +175,13 @@ class AccessLists(Component):
         return self._pause or CHECK_INTERVAL
 
     async def _check(self) -> Iterator[Problem]:
-        if self._error or self._tables is None:
+        if self._error or self._has_failed or self._tables is None:
+            self._has_failed = False
             await self._update(self._write)
         else:
             if self._dataplane == IPVS and self._every_packet:
                 self._ipvs_timeout = (await self._writer.dataplane.timeouts()).tcp
-            await self._update(self._repair)
+            await self._update(self._review)
         return self._find_problems()
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
@@ -170,7 +191,7 @@ class AccessLists(Component):
                 await self._in_thread(lambda: work(is_changing))
             except Exception as cause:  # whatever it is, the services must not be served without their lists
                 error = str(cause) or repr(cause)
-        if work == self._repair and error == self._error:
+        if work == self._review and error == self._error:
             return
         self._error, config, before = error, self._policies.config, self._unserved
         unserved = [(config, vs) for vs, policy in self._policies.guarded if error or policy.fault]
@@ -180,14 +201,12 @@ class AccessLists(Component):
             self._writer.mark_all_dirty()
 
     def _repair_tables(self) -> None:
-        assert self._tables is not None
-        if self._lingering or self._tables.may_differ():
+        if self._tables is not None and (self._lingering or self._tables.may_differ()):
             if self._existing(self._leaving()) != self._lingering:
                 self._write(is_changing=False)
             self._tables.repair()
 
-    def _repair(self, is_changing: bool) -> None:
-        self._repair_tables()
+    def _review(self, is_changing: bool) -> None:
         if (every_packet := self._needs_every_packet()) != self._every_packet:
             self._every_packet = every_packet
             self._write_lists()
@@ -212,7 +231,7 @@ class AccessLists(Component):
     def _write(self, is_changing: bool) -> None:
         config, guarded, in_ipvs = self._policies.config, self._policies.guarded, self._dataplane == IPVS
         if self._tables is None:
-            if not guarded and not has_table(TABLE, self._namespace):
+            if not guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
             self._tables = AccessTables(self._namespace)
         self._configured = policies = self._policies.by_service(in_ipvs=in_ipvs)

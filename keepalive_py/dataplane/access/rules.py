@@ -20,12 +20,9 @@ from keepalive_py.config.blocks.access_lists import AccessList
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import OPEN, Policy, joined, spans
-from keepalive_py.dataplane.session_rules import syn_proxy
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_frame import (
-    BALANCE_PRIORITY,
     IS_REQUEST,
     KINDS,
     LOOPBACK,
@@ -33,20 +30,15 @@ from keepalive_py.kernel.codecs.nft_frame import (
     has_port,
     kind_of,
 )
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Elements, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Elements, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
+from keepalive_py.kernel_resources import PREROUTING, PROXIED, Hook, Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 CLIENT_SETS: Final = ("clients", "ranges")  # the beginnings of their names
 GUARDED, REFUSED = "guarded_", "refused_"  # before the name of a kind
 CLOSED: Final = Policy(fault="the service leaves")
-# Each sees the packets as its dataplane does: with the operator's marks and NAT.
-BEFORE_IPVS: Final = Hook("filter", objects.INPUT, 90)
-BEFORE_NAT: Final = Hook("filter", objects.PREROUTING, -101)
-# A chain of NAT gets only the first packet of a connection.
-BEFORE_PROXY: Final = Hook("nat", objects.PREROUTING, syn_proxy.BEFORE_NAT - 1)
-BEFORE_BALANCE: Final = Hook("nat", objects.PREROUTING, BALANCE_PRIORITY - 1)
 PASS_WITHOUT_SYN: Final = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(0, rule.SYN) + rule.ACCEPT
 PASS_TRACKED: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT
 PASS_UNPROXIED: Final = rule.has_number(rule.CONNECTION_MARK, PROXIED, equal=False) + rule.ACCEPT
@@ -56,13 +48,13 @@ def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict
     """Return the base chains. Without `every_packet`, they pass what cannot open a connection. The SYN proxy
     answers before either dataplane is reached."""
     if not in_ipvs:
-        chains = {"before_balance": Chain((), BEFORE_BALANCE)}
+        chains = {"before_balance": Chain((), Hooks.ACCESS_BALANCE)}
         if every_packet:
-            return chains | {"before_nat": Chain((), BEFORE_NAT)}
-        return chains | {"before_proxy": Chain((PASS_UNPROXIED,), BEFORE_PROXY)}
-    chains = {"before_ipvs": Chain(() if every_packet else (PASS_WITHOUT_SYN,), BEFORE_IPVS)}
+            return chains | {"before_nat": Chain((), Hooks.ACCESS_EARLY)}
+        return chains | {"before_proxy": Chain((PASS_UNPROXIED,), Hooks.ACCESS_PROXY)}
+    chains = {"before_ipvs": Chain(() if every_packet else (PASS_WITHOUT_SYN,), Hooks.ACCESS_IPVS)}
     if has_syn_proxy:
-        chains["before_nat"] = Chain(() if every_packet else (PASS_TRACKED,), BEFORE_NAT)
+        chains["before_nat"] = Chain(() if every_packet else (PASS_TRACKED,), Hooks.ACCESS_EARLY)
     return chains
 
 
@@ -177,7 +169,7 @@ def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
     condition = b""
     if kind.protocol is None:  # answers can have the mark, too
         condition = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
-        if hook.number == objects.PREROUTING:
+        if hook.number == PREROUTING:
             condition += IS_REQUEST
     lookup = rule.load(*kind.in_packet) + rule.dispatch(GUARDED + kind.name)
     for protocol in kind.protocols:

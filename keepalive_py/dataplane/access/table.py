@@ -17,11 +17,10 @@ from keepalive_py.dataplane.access.rules import CLIENT_SETS, GUARDED, REFUSED, c
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE, owned_name
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE, SERVICES_TABLE
 from keepalive_py.plan.table import ServiceKey
 
-TABLE, OWNED_COPY = "keepalive_py_access", owned_name("keepalive_py_access_owned")
 MESSAGES: Final = 16  # of one transaction, which has to fit net.core.wmem_max in a container
 
 
@@ -31,7 +30,7 @@ class AccessTables:
     def __init__(self, namespace: str | None) -> None:
         self.is_owned = False
         self._namespace = namespace
-        self._main, self._copy = _Table(TABLE, namespace), _Table(OWNED_COPY, namespace)
+        self._main, self._copy = _Table(ACCESS_TABLE, namespace), _Table(ACCESS_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
         self._generation = -1  # of the kernel's tables before the last comparison
@@ -52,7 +51,7 @@ class AccessTables:
 
     def is_replaced(self) -> bool:
         """Return whether the table is gone or another one. Any thread may call it."""
-        with contextlib.closing(NamedTable(TABLE, self._namespace)) as table:
+        with contextlib.closing(NamedTable(ACCESS_TABLE, self._namespace)) as table:
             return table.read_handle() != self._main.written
 
     def may_differ(self) -> bool:
@@ -78,7 +77,7 @@ class AccessTables:
 
 def guarded_services(namespace: str | None) -> set[ServiceKey]:
     """Return the services that have a list in the kernel, also from an earlier process or a saved ruleset."""
-    return _keys(TABLE, GUARDED, namespace)
+    return _keys(ACCESS_TABLE, GUARDED, namespace)
 
 
 def existing(

@@ -19,7 +19,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from keepalive_py.config.blocks.session_replication import TABLE as REPLICATION_TABLE
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.flows import ConnectionCounts
@@ -36,6 +35,7 @@ from keepalive_py.kernel.codecs.ipvs import TRANSLATED
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
 from keepalive_py.kernel.nft_table import has_table
+from keepalive_py.kernel_resources import REPLICATION_TABLE
 from keepalive_py.net import Address, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
@@ -68,7 +68,7 @@ class SnatDataplane(Layer):
         # have the service if its local addresses were refused.
         self._fullnat_services: set[ServiceKey] = set()
         self._on_change: Callable[[], None] | None = None
-        self.on_foreign_change: list[Callable[[], None]] = []  # for other tables that it may have hit
+        self.on_foreign_change: Callable[[], None] = lambda: None  # it may have hit other tables, too
         self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
         self._monitor: NftablesMonitor | None = None
         self._lock = asyncio.Lock()
@@ -97,8 +97,8 @@ class SnatDataplane(Layer):
 
     def _on_notification(self) -> None:
         if self._monitor is not None and self._on_change is not None and self._monitor.read_changes():
-            for changed in (*self.on_foreign_change, self._on_change):
-                changed()
+            self.on_foreign_change()
+            self._on_change()
 
     async def close(self) -> None:
         self._sysctls.keeper.close()

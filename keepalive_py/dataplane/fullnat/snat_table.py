@@ -23,9 +23,10 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS, Kind, kind_of
-from keepalive_py.kernel.codecs.nft_objects import SLOT, Chain, Hook, Objects, Set
-from keepalive_py.kernel.codecs.nftables import DIGIT, TABLE
+from keepalive_py.kernel.codecs.nft_objects import SLOT, Chain, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import FULLNAT_TABLE, Hooks
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.plan.steps import AddLocalAddress, DeleteLocalAddress
 from keepalive_py.plan.table import ServiceKey
@@ -34,7 +35,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 LocalStep = AddLocalAddress | DeleteLocalAddress
 Pools = dict[ServiceKey, tuple[Address, ...]]
 
-SOURCE, SOURCE_HOOK = "source", Hook("nat", objects.POSTROUTING, 100)
+SOURCE: Final = "source"
 MAPS: Final = {kind.name: kind for kind in KINDS.values()}
 # A map for services with port 0 is added with the first of them.
 USUAL: Final = frozenset(kind for kind in KINDS.values() if kind.with_port or kind.protocol is None)
@@ -76,7 +77,7 @@ class SnatTable(NamedTable):
     )
 
     def __init__(self, namespace: str | None = None) -> None:
-        super().__init__(TABLE, namespace)
+        super().__init__(FULLNAT_TABLE, namespace)
 
     async def read(self) -> Contents:
         chains, time_slice = self.lookups(), TimeSlice()
@@ -157,7 +158,7 @@ def _frame(kinds: Collection[Kind]) -> Objects:
         for kind in used
     )
     maps = {kind.name: Set(kind.in_connection, has_verdicts=True) for kind in used}
-    return Objects({SOURCE: Chain(tuple(rules), SOURCE_HOOK)}, maps)
+    return Objects({SOURCE: Chain(tuple(rules), Hooks.LOCAL_ADDRESS)}, maps)
 
 
 def pool_name(addresses: tuple[Address, ...]) -> str:

@@ -18,4 +18,3 @@ packets nor that of connections is changed.
 from typing import Final
 
 NAME: Final = "nftables"
-FLOW_TABLE: Final = "keepalive_py_flowtable"

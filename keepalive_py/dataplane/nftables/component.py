@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections import defaultdict
 from collections.abc import Iterator
@@ -16,22 +15,23 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import FLOWTABLE, Capabilities
-from keepalive_py.dataplane.nftables import FLOW_TABLE, NAME, flowtable
+from keepalive_py.dataplane.nftables import NAME, flowtable
 from keepalive_py.dataplane.nftables.saved_flowtable import find_saved
 from keepalive_py.dataplane.nftables.support import (
     REMEDY,
     substitutions,
 )
 from keepalive_py.dataplane.service_ownership import keys_of
+from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import FLOW_TABLE
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
-CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces and a deleted flowtable
+CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces
 
 
 class NftablesOptions(Component):
@@ -39,13 +39,13 @@ class NftablesOptions(Component):
 
     name = "nftables dataplane"
 
-    def __init__(self, capabilities: Capabilities) -> None:
+    def __init__(self, capabilities: Capabilities, keeper: TableKeeper) -> None:
         self._capabilities = capabilities
         self._is_active = capabilities.forwarder == NAME
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
         self._settings, self._flowtable = Condition(), Condition()
-        self._written: tuple[Objects, int] | None = None  # with the generation of the kernel before
+        self._table, self._wanted = KeptTable(keeper, FLOW_TABLE, self._flowtable), Objects()
 
     async def configure(self, config: Config) -> None:
         await self._flowtable.pause()
@@ -64,29 +64,22 @@ class NftablesOptions(Component):
     async def close(self, *, keep_table: bool) -> None:
         await self._flowtable.end()
         self._settings.forget()
-        if not keep_table:
-            await self._update(None, Objects())
+        await self._table.close(keep_table=keep_table)
 
     async def _update(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
         if not self._has_balanced:
             return []
-        return await asyncio.to_thread(run_in, self._namespace, lambda: self._write(block, rules))
-
-    def _write(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
-        present = {name for _, name in socket.if_nameindex()}
+        present = {name for _, name in await asyncio.to_thread(run_in, self._namespace, socket.if_nameindex)}
         named = set() if block is None else set(block.interfaces) or present - {"lo"}
         wanted = (
             replace(rules, flowtables={flowtable.NAME: named & present}) if named & present else Objects()
         )
-        with contextlib.closing(NamedTable(FLOW_TABLE)) as table:
-            if (state := (wanted, table.generation())) != self._written:
-                self._written = None
-                table.keep(wanted)
-                self._written = state
+        self._wanted = self._wanted if wanted == self._wanted else wanted
+        await self._table.write(self._wanted, self._namespace)
         return [
             _unused("there is no such interface", "correct its name", name)
             for name in sorted(named - present)
-        ] + list(find_saved() if block else ())
+        ] + (await asyncio.to_thread(lambda: list(find_saved())) if block else [])
 
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:

@@ -22,9 +22,9 @@ from keepalive_py.dataplane.nftables.counters import Statistics
 from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import KeepaliveError, KernelError
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Protocol
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddService, EditService, Step

@@ -7,11 +7,11 @@ from typing import Final
 
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import FORWARD, Chain, Hook, Objects
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.plan.table import ServiceKey
 
 NAME: Final = "established"
-PRIORITY: Final = 200  # after the firewall has accepted the connection
 
 
 def table(services: Iterable[ServiceKey]) -> Objects:
@@ -24,5 +24,5 @@ def table(services: Iterable[ServiceKey]) -> Objects:
         + rule.offload_to(NAME)
         for kind, name in add_service_sets(built, "services", services)
     )
-    built.chains["forward"] = Chain(tuple(sorted(rules)), Hook("filter", FORWARD, PRIORITY))
+    built.chains["forward"] = Chain(tuple(sorted(rules)), Hooks.OFFLOAD)
     return built

@@ -7,11 +7,11 @@ from collections import defaultdict
 
 from keepalive_py.dataplane.nftables import services
 from keepalive_py.dataplane.nftables.services import PlacedService
-from keepalive_py.dataplane.session_rules import FLUSH_GUARD
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_frame import Kind, kind_of
 from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import FLUSH_GUARD
 
 Client = tuple[bytes, bytes, int]  # its address, its server, and the milliseconds until they part
 

@@ -10,8 +10,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.dataplane.nftables import FLOW_TABLE
 from keepalive_py.kernel.links import kernel_version
+from keepalive_py.kernel_resources import FLOW_TABLE
 from keepalive_py.problem import Problem
 
 LATE_DEVICES_SINCE: Final = (6, 16)

@@ -21,8 +21,8 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
 from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Elements, Objects
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 

@@ -13,15 +13,3 @@
 
 Each has an nf_tables table of its own, so a kernel that lacks something refuses only that part.
 """
-
-from typing import Final
-
-from keepalive_py.kernel.codecs.nftables import owned_name
-
-SHARED: Final = "keepalive_py_shared"
-TIMEOUTS: Final = "keepalive_py_timeouts"
-LOCAL: Final = "keepalive_py_local"
-SYN_PROXY: Final = "keepalive_py_syn_proxy"
-STRAY: Final = "keepalive_py_stray"
-FLUSH_GUARD: Final = owned_name("keepalive_py_flush_guard")
-TABLES: Final = (FLUSH_GUARD, STRAY, SHARED, TIMEOUTS, LOCAL, SYN_PROXY)

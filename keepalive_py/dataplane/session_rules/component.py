@@ -1,8 +1,7 @@
-"""Keeps the tables of this package in the kernel, as a part of the daemon. The work is done in a thread."""
+"""Keeps the tables of this package in the kernel, as a part of the daemon."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -11,14 +10,12 @@ from keepalive_py.config.model import Config
 from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.dataplane.session_rules.writer import RuleWriter
-from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
+from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.switch_interval import short_switch_interval
 
-CHECK_INTERVAL: Final = 5.0  # s between two comparisons with the kernel
 UNKNOWN: Final = Problem(
     "session_rules_missing", "the state of the rules for sessions is unknown", remedy="see the log"
 )
@@ -33,15 +30,13 @@ class SessionRules(Component):
 
     name = "session rules"
 
-    def __init__(self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation]) -> None:
-        self._is_active = False
-        self._condition = Condition()
-        if (layer := snat_layer(dataplane)) is not None and not layer.in_kernel:
-            self._is_active = True
-            layer.on_foreign_change.append(self._condition.wake)
+    def __init__(
+        self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation], keeper: TableKeeper
+    ) -> None:
+        self._is_active = (layer := snat_layer(dataplane)) is not None and not layer.in_kernel
+        self._condition, self._keeper = Condition(), keeper
         self._dataplane = dataplane
         self._marks = marks
-        self._namespace: str | None = None
         self._writer: RuleWriter | None = None
 
     async def prepare(self, config: Config) -> None:
@@ -50,26 +45,23 @@ class SessionRules(Component):
             await self.configure(config)
 
     async def configure(self, config: Config) -> None:
-        self._namespace = config.global_defs.net_namespace_ipvs
         if self._writer is None:
             if not self._is_active or not needs_rules(config, in_ipvs=self._dataplane.name == IPVS):
                 return
-            self._writer = RuleWriter(in_ipvs=self._dataplane.name == IPVS)
-        self._writer.source = config, self._marks()
-        await self._condition.keep(self._update, UNKNOWN, every=CHECK_INTERVAL)
+            namespace, in_ipvs = config.global_defs.net_namespace_ipvs, self._dataplane.name == IPVS
+            self._writer = RuleWriter(self._keeper, self._condition, namespace, in_ipvs=in_ipvs)
+        writer, marks = self._writer, self._marks()
+
+        async def update() -> list[Problem]:
+            return await writer.update(config, marks, await self._dataplane.timeouts())
+
+        await self._condition.keep(update, UNKNOWN, every=CHECK_INTERVAL)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
         if self._writer is not None:
-            await asyncio.to_thread(self._writer.close, keep_table=keep_table)
+            await self._writer.close(keep_table=keep_table)
 
     def status(self) -> Mapping[str, Any]:
         """Return the state of `syn_proxy`, {} without it."""
         return {} if self._writer is None else self._writer.syn_proxy_status
-
-    async def _update(self) -> list[Problem]:
-        writer = self._writer
-        assert writer is not None
-        timeouts = await self._dataplane.timeouts()
-        with short_switch_interval():
-            return await asyncio.to_thread(run_in, self._namespace, lambda: writer.update(timeouts))

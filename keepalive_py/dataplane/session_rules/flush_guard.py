@@ -12,12 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from keepalive_py.dataplane.fullnat.snat_table import SOURCE_HOOK
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_frame import BALANCE_PRIORITY, IS_REQUEST, OPENED_PRIORITY
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_frame import IS_REQUEST
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Objects, Set
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.plan.table import ServiceKey
 
 
@@ -31,15 +30,15 @@ def table(
         rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.is_in(name) + rule.DROP
         for kind, name in add_service_sets(built, "pooled", pooled)
     ):
-        built.chains["source"] = Chain(untranslated, SOURCE_HOOK._replace(priority=SOURCE_HOOK.priority + 1))
+        built.chains["source"] = Chain(untranslated, Hooks.UNTRANSLATED)
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
     waiting = tuple(
         rule.only(kind.family, protocol) + is_new + rule.load(*kind.in_packet) + rule.is_in(name) + rule.DROP
         for kind, name in add_service_sets(built, "services", services)
         for protocol in kind.protocols
     )
-    for name, hook in (("prerouting", objects.PREROUTING), ("output", objects.OUTPUT)) if waiting else ():
-        built.chains[name] = Chain(waiting, Hook("nat", hook, BALANCE_PRIORITY + 1))
+    for name, hook in (("prerouting", Hooks.UNBALANCED), ("output", Hooks.UNBALANCED_OUT)) if waiting else ():
+        built.chains[name] = Chain(waiting, hook)
     copying = []
     for seconds in sorted(set(persistent.values())):
         keys = (key for key, timeout in persistent.items() if timeout == seconds)
@@ -51,7 +50,5 @@ def table(
     if copying:
         built.chains["copy"] = Chain(tuple(copying))
         is_balanced = IS_REQUEST + rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
-        built.chains["postrouting"] = Chain(
-            (is_balanced + rule.jump("copy"),), Hook("filter", objects.POSTROUTING, OPENED_PRIORITY)
-        )
+        built.chains["postrouting"] = Chain((is_balanced + rule.jump("copy"),), Hooks.COPY_CLIENTS)
     return built

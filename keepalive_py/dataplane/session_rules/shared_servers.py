@@ -18,13 +18,13 @@ from keepalive_py.config.model import Forwarding, VirtualServer
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import has_port
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Family, Protocol, family_of
 from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey
 
-BEFORE_IPVS, AFTER_IPVS = 90, 110  # priorities
 MAX_CONNECTIONS: Final = 1 << 24
 SWEEP_INTERVAL: Final = 10  # s
 
@@ -75,10 +75,11 @@ def table(servers: Collection[Address], timeout: int) -> Objects:
         ends = rule.ENDS[family]
         forget = rule.load(*ends[2:], *ends[:2]) + rule.delete_from(f"open{DIGIT[family]}")
         resets.append(tcp + rule.tcp_flags(rule.RST, rule.RST) + forget)
-    for name, hook in (("forward", objects.FORWARD), ("input", objects.INPUT)):  # input: a client on the node
-        built.chains[f"{name}_before"] = Chain(tuple(before), Hook("filter", hook, BEFORE_IPVS))
-        built.chains[f"{name}_after"] = Chain(tuple(after), Hook("filter", hook, AFTER_IPVS))
-    built.chains["client_resets"] = Chain(tuple(resets), Hook("filter", objects.POSTROUTING, BEFORE_IPVS))
+    built.chains["forward_before"] = Chain(tuple(before), Hooks.SHARED_FORWARD)
+    built.chains["forward_after"] = Chain(tuple(after), Hooks.RESTORE)
+    built.chains["input_before"] = Chain(tuple(before), Hooks.SHARED_IN)
+    built.chains["input_after"] = Chain(tuple(after), Hooks.RESTORE_IN)
+    built.chains["client_resets"] = Chain(tuple(resets), Hooks.CLIENT_RESETS)
     return built
 
 

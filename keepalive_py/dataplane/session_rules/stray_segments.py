@@ -11,13 +11,10 @@ from collections.abc import Collection, Iterable
 
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Endpoint, Protocol, family_of
 from keepalive_py.plan.table import ServiceKey
-
-PRIORITY = -20  # before the firewall, which may reject them
-PASSING_PRIORITY = 90  # after the firewall, and before IPVS
 
 
 def table(
@@ -35,7 +32,7 @@ def table(
     own = [key for key in services if key.protocol in (Protocol.TCP, None)]
     own += [ServiceKey(family_of(each), Protocol.TCP, Endpoint(each, 0)) for each in local]
     behind = [ServiceKey(each.family, Protocol.TCP, each) for each in servers]
-    for name, hook, keys in (("input", objects.INPUT, own), ("forward", objects.FORWARD, behind)):
+    for name, hook, keys in (("input", Hooks.STRAY_IN, own), ("forward", Hooks.STRAY_FORWARD, behind)):
         rules = []
         for kind, found in add_service_sets(built, name, keys):
             source = (rule.SOURCE[kind.family], rule.SOURCE_PORT)[: len(kind.in_packet)]
@@ -43,15 +40,11 @@ def table(
             rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(found) + rule.DROP)
         if rules:
             built.chains[f"{name}_stray"] = Chain(tuple(rules))
-            built.chains[name] = Chain(
-                (is_stray + rule.jump(f"{name}_stray"),), Hook("filter", hook, PRIORITY)
-            )
+            built.chains[name] = Chain((is_stray + rule.jump(f"{name}_stray"),), hook)
     if rules := [
         rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet) + rule.is_in(found) + rule.NOTRACK
         for kind, found in add_service_sets(built, "passed", passed)
     ]:
         built.chains["passed_stray"] = Chain(tuple(rules))
-        built.chains["passed"] = Chain(
-            (is_stray + rule.jump("passed_stray"),), Hook("filter", objects.INPUT, PASSING_PRIORITY)
-        )
+        built.chains["passed"] = Chain((is_stray + rule.jump("passed_stray"),), Hooks.STRAY_PASSED)
     return built

@@ -21,16 +21,12 @@ from typing import Final
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_frame import Kind
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Objects, Set
+from keepalive_py.kernel_resources import PROXIED, Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
-# Priorities: after conntrack and before session replication; before all NAT; around the firewall.
-CHOOSE, BEFORE_NAT, BEFORE_FIREWALL, AFTER_FIREWALL = -160, -110, -140, 95
-PROXY_HOOK: Final = 2**31 - 2  # the priority at which the kernel adjusts packets
 ACK_TIME: Final = 30  # s for which the ACK of a cookie is awaited
 IPV6_OVERHEAD: Final = 20  # bytes
 MAX_WAITING: Final = 1 << 16  # clients of one kind of service; they take 6 MB
@@ -46,7 +42,7 @@ def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool
     for kind, name in add_service_sets(built, "services", services):
         is_ours = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet) + rule.is_in(name)
         choices.append(is_ours + rule.jump(_add_choice(built, kind, settings.syn_proxy_rate)))
-    built.chains["choose"] = Chain(tuple(choices), Hook("filter", objects.PREROUTING, CHOOSE))
+    built.chains["choose"] = Chain(tuple(choices), Hooks.PROXY_CHOICE)
 
     is_marked = rule.has_number(rule.CONNECTION_MARK, PROXIED)
     sizes = {Family.INET: settings.syn_proxy_mss, Family.INET6: settings.syn_proxy_mss - IPV6_OVERHEAD}
@@ -56,19 +52,19 @@ def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool
             for family, mss in sizes.items()
         )
     )
-    hooks = {"input": objects.INPUT}
+    hooks = {"input": (Hooks.PROXY_ACK_IN, Hooks.PROXY_SYN_IN)}
     if not in_ipvs:
-        hooks["forward"] = objects.FORWARD  # the virtual address need not be one of the node
+        hooks["forward"] = Hooks.PROXY_ACK, Hooks.PROXY_SYN  # the node need not have the virtual address
         unchanged = (
             is_marked + rule.only(family) + rule.load(rule.DESTINATION[family])
             + rule.translate_destination(family, with_port=False)
             for family in Family
         )  # fmt: skip
-        built.chains["not_balanced"] = Chain(tuple(unchanged), Hook("nat", objects.PREROUTING, BEFORE_NAT))
-    for name, hook in hooks.items():
-        for word, flags, priority in (("ack", IS_ACK, BEFORE_FIREWALL), ("syn", IS_SYN, AFTER_FIREWALL)):
+        built.chains["not_balanced"] = Chain(tuple(unchanged), Hooks.NOT_BALANCED)
+    for name, (of_ack, of_syn) in hooks.items():
+        for word, flags, hook in (("ack", IS_ACK, of_ack), ("syn", IS_SYN, of_syn)):
             proxy = is_marked + rule.of_protocol(Protocol.TCP) + flags + rule.jump("proxy")
-            built.chains[f"{name}_{word}"] = Chain((proxy,), Hook("filter", hook, priority))
+            built.chains[f"{name}_{word}"] = Chain((proxy,), hook)
     _protect_resets(built)
     return built
 
@@ -80,9 +76,12 @@ def _protect_resets(built: Objects) -> None:
     among = rule.SYN | rule.FIN | rule.RST
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
     rest = is_reply + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED) + rule.toggle_tcp_flags(among)
-    for name, flags, step in (("hide_reset", rule.RST, -1), ("show_reset", rule.SYN | rule.FIN, 1)):
+    for name, flags, hook in (
+        ("hide_reset", rule.RST, Hooks.HIDE_RESET),
+        ("show_reset", rule.SYN | rule.FIN, Hooks.SHOW_RESET),
+    ):
         change = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(flags, among) + rest
-        built.chains[name] = Chain((change,), Hook("filter", objects.POSTROUTING, PROXY_HOOK + step))
+        built.chains[name] = Chain((change,), hook)
 
 
 def _add_choice(built: Objects, kind: Kind, rate: int) -> str:

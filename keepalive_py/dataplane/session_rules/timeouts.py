@@ -15,14 +15,12 @@ from typing import Final
 from keepalive_py.config.model import LvsTimeouts
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
-from keepalive_py.kernel.codecs.nft_objects import Chain, Hook, Objects, Timeouts
+from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Timeouts
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Protocol
 from keepalive_py.plan.table import ServiceKey
 
-TRANSLATED_PRIORITY: Final = 70  # a chain of NAT sees first packets only, until another one translates
-DIRECT_PRIORITY: Final = 95  # after the marks of groups, before IPVS
 DIRECT_TIMEOUT: Final = 10  # s; an entry without replies serves nothing, and is made again by any packet
 # enum ctattr_timeout_tcp, ctattr_timeout_udp
 SYN_SENT, ESTABLISHED, FIN_WAIT, CLOSE_WAIT, RETRANSMITTED, UNACKNOWLEDGED = 1, 3, 4, 5, 10, 11
@@ -70,9 +68,7 @@ def table(
         if (each := by_protocol.get(protocol))
     ]
     if rules:
-        built.chains["translated"] = Chain(
-            tuple(rules), Hook("nat", objects.POSTROUTING, TRANSLATED_PRIORITY)
-        )
+        built.chains["translated"] = Chain(tuple(rules), Hooks.SET_TIMEOUTS)
 
     keys = (key for key in direct if key.protocol in (Protocol.TCP, None))
     direct_sets = dict(add_service_sets(built, "direct", keys))
@@ -92,5 +88,5 @@ def table(
                 is_direct + rule.tcp_flags(rule.SYN, rule.SYN) + apply(at_once),
                 is_direct + apply(brief),
             ]
-    built.chains["direct"] = Chain(tuple(rules), Hook("filter", objects.INPUT, DIRECT_PRIORITY))
+    built.chains["direct"] = Chain(tuple(rules), Hooks.DIRECT_TIMEOUTS)
     return built

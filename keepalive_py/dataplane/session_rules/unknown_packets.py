@@ -13,12 +13,10 @@ from collections.abc import Collection
 
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Protocol, family_of
-
-PRIORITY = -10  # before the firewall, like the reset for an address of the node
 
 
 def table(addresses: Collection[Address], ranges: Collection[Network] | None) -> Objects:
@@ -38,5 +36,5 @@ def table(addresses: Collection[Address], ranges: Collection[Network] | None) ->
         answers.append(tcp + rule.tcp_flags(0, rule.FIN | rule.SYN, equal=False) + rule.RESET)
         answers.append(udp + rule.PORT_UNREACHABLE)
     built.chains["unknown"] = Chain((*answers, rule.DROP))
-    built.chains["forward"] = Chain(tuple(rules), Hook("filter", objects.FORWARD, PRIORITY))
+    built.chains["forward"] = Chain(tuple(rules), Hooks.NO_SESSION)
     return built

@@ -8,12 +8,6 @@ from typing import Final
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts, VirtualServer
 from keepalive_py.dataplane.session_rules import (
-    FLUSH_GUARD,
-    LOCAL,
-    SHARED,
-    STRAY,
-    SYN_PROXY,
-    TIMEOUTS,
     flush_guard,
     shared_servers,
     stray_segments,
@@ -23,6 +17,7 @@ from keepalive_py.dataplane.session_rules import (
 )
 from keepalive_py.kernel.codecs.nft_frame import has_port
 from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, SHARED, STRAY, SYN_PROXY, TIMEOUTS
 from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation

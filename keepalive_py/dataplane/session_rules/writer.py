@@ -1,18 +1,27 @@
-"""Compares the wanted tables with those of the kernel. The calls block, and run in the network namespace."""
+"""Gives the wanted tables to the keeper, and finds what stands in their way."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import errno
-import threading
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final, TypeVar
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
-from keepalive_py.dataplane.nftables import FLOW_TABLE
-from keepalive_py.dataplane.session_rules import (
+from keepalive_py.dataplane.session_rules import syn_proxy
+from keepalive_py.dataplane.session_rules.timeouts import TCP_SETTINGS
+from keepalive_py.dataplane.session_rules.wanted import Needs
+from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel import nft_inventory
+from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.namespaces import run_in, thread_net
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
+from keepalive_py.kernel.nft_table import UNSUPPORTED, has_table
+from keepalive_py.kernel_resources import (
+    FLOW_TABLE,
     FLUSH_GUARD,
     LOCAL,
     SHARED,
@@ -20,18 +29,16 @@ from keepalive_py.dataplane.session_rules import (
     SYN_PROXY,
     TABLES,
     TIMEOUTS,
-    syn_proxy,
+    Use,
 )
-from keepalive_py.dataplane.session_rules.timeouts import TCP_SETTINGS
-from keepalive_py.dataplane.session_rules.wanted import Needs
-from keepalive_py.errors import KeepaliveError, KernelError
-from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.kernel.nft_ruleset import KernelRuleset
-from keepalive_py.kernel.nft_table import UNSUPPORTED, NamedTable
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+from keepalive_py.system.switch_interval import short_switch_interval
 
+T = TypeVar("T")
+CHECK_INTERVAL: Final = 5.0  # s between two comparisons with the kernel
+NOTHING: Final = Objects()
 # By table: what happens without it, and what the kernel needs for it.
 PURPOSES: Final = {
     SHARED: ("connections to a real server of several services can hang", "Linux 5.10"),
@@ -50,76 +57,65 @@ PURPOSES: Final = {
 
 
 class RuleWriter:
-    """`source` is the configuration with the marks of its groups. Raises KeepaliveError, OSError."""
+    """Raises KeepaliveError, OSError. The keeper wakes `owner` if a repair fails."""
 
-    def __init__(self, *, in_ipvs: bool) -> None:
-        self.source: tuple[Config, FwmarkAllocation] | None = None
+    def __init__(
+        self, keeper: TableKeeper, owner: Condition, namespace: str | None, *, in_ipvs: bool
+    ) -> None:
         self.syn_proxy_status: dict[str, Any] = {}
-        self._in_ipvs = in_ipvs
-        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        self._namespace, self._in_ipvs = namespace, in_ipvs
         self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None
         self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None
         self._wanted: dict[str, Objects] = {}
-        self._refusals: dict[str, Problem] = {}
-        self._generation = -1  # of the kernel's tables at the last comparison
+        self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
-        self._tables: dict[str, NamedTable] = {}  # the socket of FLUSH_GUARD owns its table
+        names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
+        self._tables = {name: KeptTable(keeper, name, owner, every=CHECK_INTERVAL) for name in names}
 
-    def update(self, timeouts: LvsTimeouts) -> list[Problem]:
+    async def update(self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts) -> list[Problem]:
         """Write what differs, and return the problems. `timeouts` are those of the dataplane."""
-        with self._lock:
-            if self.source is None:
-                return []
-            self._tables = self._tables or {name: NamedTable(name) for name in TABLES}
-            kernel = self._tables[SYN_PROXY]
-            self._compute(*self.source, timeouts, has_proxied=kernel.exists())
-            generation = kernel.generation()
-            if generation != self._generation or self._refusals:
-                self._write()
-                self._problems = list(self._find_problems())
-                self._generation = generation
-            self._read_syn_proxy(kernel)
-            return [*self._refusals.values(), *self._problems]
-
-    def close(self, *, keep_table: bool) -> None:
-        """The owned table never stays."""
-        with self._lock:
-            self.source = None
-            for name, table in self._tables.items():
-                with contextlib.closing(table):
-                    if name == FLUSH_GUARD or not keep_table:
-                        table.remove()
-            self._tables = {}
-
-    def _compute(
-        self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts, *, has_proxied: bool
-    ) -> None:
-        if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
-            self._needs = config, marks, Needs(config, marks, in_ipvs=self._in_ipvs)
-        needs = self._needs[2]
-        tcp = {
-            state: int(read_sysctl(f"net/netfilter/nf_conntrack_tcp_timeout_{name}") or 0)
-            for state, name in TCP_SETTINGS.items()
-        }
-        if self._settings != (needs, timeouts, tcp):
-            self._settings, self._generation = (needs, timeouts, tcp), -1
-            self._wanted = needs.tables(timeouts, tcp)
-            if has_proxied and needs.translated and SYN_PROXY not in self._wanted:
-                self._wanted[SYN_PROXY] = needs.syn_proxy_table()
-
-    def _write(self) -> None:
-        self._refusals = {}
+        needs = await self._compute(config, marks, timeouts)
+        refusals = {}
         for name, table in self._tables.items():
             try:
-                if name == FLUSH_GUARD and name in self._wanted and not (table.owner_flags or table.own()):
-                    raise KernelError("own a table", errno.EOPNOTSUPP)
-                table.keep(self._wanted.get(name, Objects()))
+                await table.write(self._wanted.get(name, NOTHING), self._namespace)
             except (KeepaliveError, OSError) as error:
-                self._refusals[name] = _refusal(name, error)
+                refusals[name] = _refusal(name, error)
+        if (generation := nft_inventory.generation(self._namespace)) != self._generation:
+            self._problems = await self._in_namespace(lambda: list(self._find_problems(config, needs)))
+            self._generation = generation
+        if needs.proxied and SYN_PROXY not in refusals:
+            self.syn_proxy_status = await self._read_syn_proxy(config, needs)
+        else:
+            self.syn_proxy_status = {}
+        return [*refusals.values(), *self._problems]
 
-    def _find_problems(self) -> Iterator[Problem]:
-        assert self._needs is not None
-        config, _, needs = self._needs
+    async def close(self, *, keep_table: bool) -> None:
+        for table in self._tables.values():
+            await table.close(keep_table=keep_table)
+
+    async def _in_namespace(self, work: Callable[[], T]) -> T:
+        with short_switch_interval():
+            return await asyncio.to_thread(run_in, self._namespace, work)
+
+    async def _compute(self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts) -> Needs:
+        if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
+            needs = await self._in_namespace(lambda: Needs(config, marks, in_ipvs=self._in_ipvs))
+            self._needs = config, marks, needs
+        needs, tcp = self._needs[2], await self._in_namespace(_read_tcp_settings)
+
+        def build() -> dict[str, Objects]:
+            wanted = needs.tables(timeouts, tcp)
+            if needs.translated and SYN_PROXY not in wanted and has_table(SYN_PROXY):
+                wanted[SYN_PROXY] = needs.syn_proxy_table()
+            return wanted
+
+        if self._settings != (needs, timeouts, tcp):
+            self._wanted = await self._in_namespace(build)
+            self._settings, self._generation = (needs, timeouts, tcp), None
+        return needs
+
+    def _find_problems(self, config: Config, needs: Needs) -> Iterator[Problem]:
         if needs.not_proxied:
             first, *others = needs.not_proxied
             yield Problem(
@@ -135,19 +131,23 @@ class RuleWriter:
                     if table != FLOW_TABLE:
                         yield _flowtable(f"flowtable {name} of the table {table}", in_ipvs=self._in_ipvs)
 
-    def _read_syn_proxy(self, kernel: NamedTable) -> None:
-        assert self._needs is not None
-        config, _, needs = self._needs
-        status = {}
-        if needs.proxied and SYN_PROXY not in self._refusals:
-            flooded = (name for name in self._wanted[SYN_PROXY].sets if name.startswith("flooded"))
-            status = {
-                "services": len(needs.proxied),
-                "rate": config.global_defs.syn_proxy_rate,
-                "services_above_rate": sum(len(kernel.elements(name)) for name in flooded),
-                "counters": syn_proxy.parse_counters((thread_net() / "stat/synproxy").read_text()),
-            }
-        self.syn_proxy_status = status
+    async def _read_syn_proxy(self, config: Config, needs: Needs) -> dict[str, Any]:
+        flooded = [name for name in self._wanted[SYN_PROXY].sets if name.startswith("flooded")]
+        above = await self._tables[SYN_PROXY].use(lambda table: sum(map(len, map(table.elements, flooded))))
+        counters = await self._in_namespace(lambda: (thread_net() / "stat/synproxy").read_text())
+        return {
+            "services": len(needs.proxied),
+            "rate": config.global_defs.syn_proxy_rate,
+            "services_above_rate": above,
+            "counters": syn_proxy.parse_counters(counters),
+        }
+
+
+def _read_tcp_settings() -> dict[int, int]:
+    return {
+        state: int(read_sysctl(f"net/netfilter/nf_conntrack_tcp_timeout_{name}") or 0)
+        for state, name in TCP_SETTINGS.items()
+    }
 
 
 def _refusal(name: str, error: Exception) -> Problem:

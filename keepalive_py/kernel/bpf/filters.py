@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.links import iproute
+from keepalive_py.kernel_resources import TC_PRIORITY
 
 if TYPE_CHECKING:
     from pyroute2 import IPRoute
@@ -21,9 +22,9 @@ INGRESS, EGRESS = (
     0xFFFFFFF2,
     0xFFFFFFF3,
 )  # TC_H_MIN_INGRESS and _EGRESS of the qdisc clsact, see linux/pkt_sched.h
-PRIORITY: Final = 49  # after filters that want to be first, before most others, whose default is 49152
+
 HANDLE: Final = 0x746F61
-PLACE: Final[dict[str, Any]] = {"prio": PRIORITY, "protocol": 3}  # ETH_P_ALL
+PLACE: Final[dict[str, Any]] = {"prio": TC_PRIORITY, "protocol": 3}  # ETH_P_ALL
 IFF_UP, IFF_LOOPBACK = 0x1, 0x8
 ETHERNET: Final = 1  # ARPHRD_ETHER, linux/if_arp.h
 WITHOUT_HEADER: Final = (
@@ -105,6 +106,6 @@ def find_attached(interfaces: Iterable[Interface], direction: int = INGRESS) -> 
     for interface in interfaces:
         with iproute(f"read the filters of {interface.name}") as route:
             filters = route.get_filters(index=interface.ifindex, parent=direction)
-            if any(each["handle"] == HANDLE and each["info"] >> 16 == PRIORITY for each in filters):
+            if any(each["handle"] == HANDLE and each["info"] >> 16 == TC_PRIORITY for each in filters):
                 found.add(interface.ifindex)
     return found

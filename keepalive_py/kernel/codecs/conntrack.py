@@ -34,7 +34,7 @@ STATES = {int(Protocol.TCP): TCP_STATES, int(Protocol.SCTP): SCTP_STATES}
 SEEN_REPLY, ASSURED = 1 << 1, 1 << 2  # IPS_... of nf_conntrack_common.h
 _DESTINATION_NAT = 1 << 5
 OFFLOADED = 1 << 14  # to a flowtable
-PROXIED = 0x6B707953  # the mark of a packet for the SYN proxy; its entry never gets into the table
+
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
 _STATUS, _PROTOINFO, _TIMEOUT, _STATUS_MASK = 3, 4, 7, 26

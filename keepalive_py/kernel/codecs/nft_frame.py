@@ -16,15 +16,13 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_expressions import Field
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Objects, Set
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
-BALANCE_PRIORITY: Final = -90  # after the operator's destination NAT, like IPVS
-OPENED_PRIORITY: Final = 80  # before source NAT, which ends all chains of NAT
 LOOPBACK: Final = struct.pack("=I", 1)  # index of the interface
 IS_REQUEST: Final = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
 
@@ -111,12 +109,12 @@ def frame(used: frozenset[Kind], renews: bool = False) -> Objects:
     balance, opened = rule.jump("balance"), translated + rule.jump("opened")
     count = translated + rule.jump("count")
     chains = {
-        "prerouting": Chain((balance,), Hook("nat", objects.PREROUTING, BALANCE_PRIORITY)),
-        "output": Chain((balance,), Hook("nat", objects.OUTPUT, BALANCE_PRIORITY)),
-        "postrouting": Chain((opened,), Hook("nat", objects.POSTROUTING, OPENED_PRIORITY)),
-        "input": Chain((opened,), Hook("nat", objects.INPUT, OPENED_PRIORITY)),
-        "count_postrouting": Chain((count,), Hook("filter", objects.POSTROUTING, OPENED_PRIORITY)),
-        "count_input": Chain((from_outside + count,), Hook("filter", objects.INPUT, OPENED_PRIORITY)),
+        "prerouting": Chain((balance,), Hooks.BALANCE),
+        "output": Chain((balance,), Hooks.BALANCE_OUT),
+        "postrouting": Chain((opened,), Hooks.OPENED),
+        "input": Chain((opened,), Hooks.OPENED_IN),
+        "count_postrouting": Chain((count,), Hooks.COUNT),
+        "count_input": Chain((from_outside + count,), Hooks.COUNT_IN),
     }
     for name, rules in (("balance", _balance), ("opened", _opened), ("count", _renew if renews else _count)):
         chains[name] = Chain(

@@ -20,9 +20,9 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP
 from keepalive_py.kernel.codecs.nft_expressions import TYPE_INTEGER, Field, length_of, verdict_data
 from keepalive_py.kernel.codecs.nftables import DATA, ELEMENT, Fields, Nested, Value, list_of, text_of
+from keepalive_py.kernel_resources import Hook
 from keepalive_py.net import Family
 
-PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
 SET_ANONYMOUS, SET_CONSTANT, SET_INTERVAL, SET_MAP = 0x1, 0x2, 0x4, 0x8
 SET_TIMEOUT, SET_DYNAMIC, SET_CONCATENATION = 0x10, 0x20, 0x80
 TABLE_DORMANT, TABLE_OWNER, TABLE_PERSIST = 0x1, 0x2, 0x4
@@ -47,13 +47,6 @@ Elements = dict[bytes, Content]
 Ranges = dict[tuple[bytes, bytes], bytes]  # of a map with SET_CONCATENATION: values by first and last key
 MEMBER: Final[Content] = (b"", "")
 INTERVAL_END: Final[Content] = (b"", "end")  # of SET_INTERVAL: the first key behind an interval
-
-
-class Hook(NamedTuple):
-    type: str
-    number: int
-    priority: int
-    device: str = ""  # of INGRESS
 
 
 class Chain(NamedTuple):

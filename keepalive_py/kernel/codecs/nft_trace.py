@@ -18,10 +18,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import LOOPBACK
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, Chain, Objects, Set
+from keepalive_py.kernel_resources import (
+    FIRST,
+    FORWARD,
+    INGRESS,
+    INPUT,
+    LAST,
+    OUTPUT,
+    POSTROUTING,
+    PREROUTING,
+    Hook,
+    Hooks,
+)
 from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
 
 if TYPE_CHECKING:
@@ -33,11 +44,9 @@ TABLE, CHAIN, HANDLE, TYPE, VERDICT, ID = range(1, 7)
 NETWORK_HEADER, TRANSPORT_HEADER, INCOMING, OUTGOING, MARK, POLICY = 8, 9, 10, 12, 14, 16
 DROP, ACCEPT, STOLEN, QUEUE, CONTINUE = 0, 1, 2, 3, -1
 
-FIRST, LAST = -(1 << 31), (1 << 31) - 1  # priorities
-BEFORE_NAT, BEFORE_IPVS = -101, 97  # at prerouting and at input
 HOOKS: Final = {
-    "ingress": objects.INGRESS, "prerouting": objects.PREROUTING, "input": objects.INPUT,
-    "forward": objects.FORWARD, "output": objects.OUTPUT, "postrouting": objects.POSTROUTING,
+    "ingress": INGRESS, "prerouting": PREROUTING, "input": INPUT,
+    "forward": FORWARD, "output": OUTPUT, "postrouting": POSTROUTING,
 }  # fmt: skip
 NEW_PER_SECOND: Final = 8  # connections of one service
 MAX_CONNECTIONS: Final = 64  # of one family
@@ -69,8 +78,8 @@ def tracing(
     by_address = [each for key in services if key.endpoint for each in _select(key, client)]
     table.chains["select"] = Chain(tuple(by_address))
     if by_mark := [each for key in services if not key.endpoint for each in _select(key, client)]:
-        for number, priority in ((objects.PREROUTING, BEFORE_NAT), (objects.INPUT, BEFORE_IPVS)):
-            table.chains[f"marked_{number}"] = Chain(tuple(by_mark), Hook("filter", number, priority))
+        for hook in (Hooks.TRACE_MARK, Hooks.TRACE_MARK_IN):
+            table.chains[f"marked_{hook.number}"] = Chain(tuple(by_mark), hook)
     table.chains["follow"] = Chain(tuple(each for family in families for each in _follow(family)))
     for family in families:
         digit, source, target = nft.DIGIT[family], rule.ENDS[family][:2], rule.ENDS[family][2:]

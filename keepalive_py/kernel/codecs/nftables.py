@@ -13,13 +13,6 @@ from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, attribute, netfilter_message
 from keepalive_py.net import Family
 
-TABLE = "keepalive_py"  # of FULLNAT; the names of the others begin with it
-SERVICES_TABLE = "keepalive_py_services"  # of the nftables dataplane
-CLIENTS_TABLE, RELAY_TABLE = "keepalive_py_clients", "keepalive_py_relay"  # of the observer
-# nft(8) lists names without quotes, so it reads one that ends with a blank as another name. A saved ruleset
-# therefore never refers to such a table or set, and cannot fail on it.
-PRIVATE = " "
-
 GROUP = 7  # NFNLGRP_NFTABLES: notifications of all changes
 NFPROTO_INET = 1
 NFPROTO = {Family.INET: 2, Family.INET6: 10}
@@ -105,12 +98,6 @@ EXPRESSIONS: Final = {
     "synproxy": Layout("mss wscale flags"),
     "target": Layout("name rev info"),
 }
-
-
-def owned_name(name: str) -> str:
-    """Return the name for a table with an owner: the kernel refuses a whole file that touches one. The table
-    that a saved ruleset creates in its place belongs to nft(8), and ends with it."""
-    return name + PRIVATE
 
 
 def _encode(kind: int, value: int | str | bytes) -> bytes:

@@ -23,23 +23,25 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import Final
 
-from keepalive_py.config.blocks.session_replication import TABLE
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
-from keepalive_py.kernel.codecs.conntrack import PROXIED
 from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
+from keepalive_py.kernel_resources import (
+    LOG_GROUPS,
+    PROXIED,
+    REPLICATION_BEAT,
+    REPLICATION_TABLE,
+    Hooks,
+)
 from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions.replication.messages import Settings
 
-NAME: Final = TABLE
-UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = range(
-    4784, 4789
-)  # of nfnetlink_log
+NAME: Final = REPLICATION_TABLE
+UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = LOG_GROUPS
 WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
-HEARTBEAT_MARK: Final = 0x6B700052
 HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
 AWAY_TIME: Final = 600  # s after which it is not waited for any longer
 RESET_TIME: Final = 120  # s for which an end or a SYN is noted; an entry shows a FIN as long
@@ -47,10 +49,10 @@ MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
 HOOKS: Final = {
-    "established": Hook("nat", objects.POSTROUTING, 90),
-    "from_server": Hook("filter", objects.PREROUTING, -151),  # before the translation
-    "from_client": Hook("filter", objects.POSTROUTING, 110),  # after it
-    "prerouting": Hook("filter", objects.PREROUTING, -150),
+    "established": Hooks.ESTABLISHED,
+    "from_server": Hooks.SERVER_ENDS,
+    "from_client": Hooks.CLIENT_ENDS,
+    "prerouting": Hooks.UNKNOWN_HELD,
 }
 RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
 REOPENED: Final = {family: f"reopened{DIGIT[family]}" for family in Family}  # likewise
@@ -164,7 +166,7 @@ def _add_notes(built: Objects, family: Family, name: str, *, is_reply: bool = Fa
 
 
 def _add_heartbeat(built: Objects) -> bytes:
-    beat = rule.has_number(rule.MARK, HEARTBEAT_MARK)
+    beat = rule.has_number(rule.MARK, REPLICATION_BEAT)
     for name, seconds in (("running", HEARTBEAT_TIME), ("expected", AWAY_TIME)):
         built.sets[name] = Set((FAMILY,), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
         beat += rule.load(FAMILY) + rule.keep_in(name, seconds)

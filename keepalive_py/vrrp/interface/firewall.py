@@ -20,9 +20,10 @@ from typing import Final
 
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import INPUT, MEMBER, OUTPUT, Chain, Hook, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import LENGTH, NFPROTO
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Family
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
@@ -131,8 +132,8 @@ def _dropping(family: Family, filters: Filters) -> Objects:
             name, key = (LINK_LOCAL, packed + _name(index)) if is_scoped else (VIPS, packed)
             table.elements.setdefault(name, {})[key] = MEMBER
     for name, hook, address, interface in (
-        ("in", INPUT, rule.DESTINATION[family], rule.INPUT_NAME),
-        ("out", OUTPUT, rule.SOURCE[family], rule.OUTPUT_NAME),
+        ("in", Hooks.NO_ACCEPT_IN, rule.DESTINATION[family], rule.INPUT_NAME),
+        ("out", Hooks.NO_ACCEPT_OUT, rule.SOURCE[family], rule.OUTPUT_NAME),
     ):
         rules = []
         if family is Family.INET6:
@@ -140,7 +141,7 @@ def _dropping(family: Family, filters: Filters) -> Objects:
             rules += [_icmpv6(kind) + rule.ACCEPT for kind in (SOLICITATION, ADVERTISEMENT)]
             rules.append(rule.load(address, interface) + rule.is_in(LINK_LOCAL) + rule.DROP)
         rules.append(rule.load(address) + rule.is_in(VIPS) + rule.DROP)
-        table.chains[name] = Chain(tuple(rules), Hook("filter", hook, -1))
+        table.chains[name] = Chain(tuple(rules), hook)
     return table
 
 

@@ -9,7 +9,7 @@ import time
 
 from keepalive_py.cli.client import Client
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nftables import SERVICES_TABLE
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
 from lab import table

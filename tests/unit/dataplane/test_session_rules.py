@@ -8,18 +8,11 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.model import LvsTimeouts
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataplane.session_rules import (
-    FLUSH_GUARD,
-    LOCAL,
-    SHARED,
-    STRAY,
-    SYN_PROXY,
-    TIMEOUTS,
-    syn_proxy,
-)
+from keepalive_py.dataplane.session_rules import syn_proxy
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_sizes import Sizes, find_problems, settings_for
 from keepalive_py.kernel import modules
+from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, SHARED, STRAY, SYN_PROXY, TIMEOUTS
 from keepalive_py.plan.fwmarks import NO_MARKS
 
 A = {"weights": {"a": 1}}

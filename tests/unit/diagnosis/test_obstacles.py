@@ -1,5 +1,6 @@
 """Which addresses a node gives up, and that it takes them again."""
 
+import asyncio
 import errno
 from ipaddress import ip_address
 
@@ -49,7 +50,9 @@ def kernel(monkeypatch):
     monkeypatch.setattr(component, "is_forwarding_off", lambda family: True)
     monkeypatch.setattr(component, "read_sample", lambda dataplane: [])
     monkeypatch.setattr(component, "INSPECTION_INTERVAL", 1e6)
-    monkeypatch.setattr("keepalive_py.dataplane.nftables.component.NftablesOptions._write", lambda *_: [])
+    monkeypatch.setattr(
+        "keepalive_py.dataplane.nftables.component.NftablesOptions._update", lambda *_: asyncio.sleep(0)
+    )
     dataplane = MemoryDataplane()
     dataplane.name = "nftables"
     return dataplane

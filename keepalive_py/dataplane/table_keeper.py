@@ -1,0 +1,141 @@
+"""The one loop of the main process that repairs our nf_tables tables after changes by other programs.
+
+The tables of services, local addresses and groups are not here: they are a part of the dataplane's table.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, TypeVar
+
+from keepalive_py.dataplane.fwmark import snat_layer
+from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.errors import KeepaliveError, KernelError
+from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import PRIVATE, TABLES
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+from keepalive_py.system.switch_interval import short_switch_interval
+
+T = TypeVar("T")
+Repair = Callable[[], Awaitable[None]]
+
+INTERVAL: Final = 0.5  # s between two looks, each of which is one request while no table changes
+FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired", remedy="see the log")
+
+
+class TableKeeper:
+    """Runs while it has a table. Each owner reports the failures of its own."""
+
+    def __init__(self, dataplane: Dataplane) -> None:
+        self.on_foreign_change: list[Callable[[], None]] = []
+        self._repairs: dict[str, tuple[Repair, float]] = {}
+        self._due: dict[str, float] = {}
+        self._loop: Condition | None = None
+        if (layer := snat_layer(dataplane)) is not None:
+            layer.on_foreign_change = self._on_foreign_change
+
+    def add(self, name: str, repair: Repair, every: float = INTERVAL) -> None:
+        """Call `repair` so often, and at once when another program has changed a table of the dataplane."""
+        self._repairs[name] = repair, every
+        if self._loop is None:
+            self._loop = Condition()
+            self._loop.start(self._repair, FAILURE, every=INTERVAL, is_due=False)
+
+    def drop(self, name: str) -> None:
+        self._repairs.pop(name, None)
+        if not self._repairs and self._loop is not None:
+            self._loop.cancel()
+            self._loop = None
+
+    def _on_foreign_change(self) -> None:
+        self._due.clear()
+        if self._loop is not None:
+            self._loop.wake()
+        for wake in self.on_foreign_change:
+            wake()
+
+    async def _repair(self) -> None:
+        for name in TABLES:
+            if name in self._repairs and (now := time.monotonic()) >= self._due.get(name, 0):
+                repair, every = self._repairs[name]
+                self._due[name] = now + every - INTERVAL
+                await repair()
+
+
+class KeptTable:
+    """A table that the `keeper` repairs. If that fails, it wakes the `owner`, whose next `write` tries again.
+    See `NamedTable.keep` for `adopts`. The methods work in a thread, and raise KeepaliveError and OSError."""
+
+    def __init__(
+        self,
+        keeper: TableKeeper,
+        name: str,
+        owner: Condition | None = None,
+        *,
+        adopts: bool = True,
+        every: float = INTERVAL,
+    ) -> None:
+        self._keeper, self._name, self._owner = keeper, name, owner
+        self._adopts, self._every = adopts, every
+        self.kernel: NamedTable | None = None
+        self._wanted = Objects()
+        self._written: Objects | None = None
+        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
+
+    async def write(self, wanted: Objects, namespace: str | None = None) -> None:
+        """Make the table have just these objects; without chains, remove it."""
+
+        if wanted is not self._written:
+            self.kernel, self._written = self.kernel or NamedTable(self._name, namespace), None
+            self._wanted = wanted
+            await self.use(self._write)
+            self._written = wanted
+            if wanted.chains:
+                self._keeper.add(self._name, self._repair, self._every)
+            else:
+                self._keeper.drop(self._name)
+
+    def _write(self, table: NamedTable) -> None:
+        wanted = self._wanted  # the latest, whichever thread comes last
+        if wanted.chains and self._name.endswith(PRIVATE) and not (table.owner_flags or table.own()):
+            raise KernelError("own a table", errno.EOPNOTSUPP)
+        table.keep(wanted, adopts=self._adopts)
+
+    async def use(self, work: Callable[[NamedTable], T]) -> T:
+        with short_switch_interval():
+            return await asyncio.to_thread(self.use_blocking, work)
+
+    def use_blocking(self, work: Callable[[NamedTable], T]) -> T:
+        with self._lock:
+            if self.kernel is None:
+                raise KernelError(f"use the table {self._name}", errno.EBADF, "it is closed")
+            return work(self.kernel)
+
+    async def close(self, *, keep_table: bool) -> None:
+        """An owned table never stays."""
+        self._keeper.drop(self._name)
+        table, self.kernel, self._written = self.kernel, None, None
+        if table is not None:
+            await asyncio.to_thread(partial(self._close, table, keep_table=keep_table))
+
+    def _close(self, table: NamedTable, *, keep_table: bool) -> None:
+        with self._lock, contextlib.closing(table):
+            if table.owner_flags or not keep_table:
+                table.remove()
+
+    async def _repair(self) -> None:
+        try:
+            if self._written is not None:
+                await self.use(NamedTable.repair)
+        except (KeepaliveError, OSError):
+            self._written = None
+            if self._owner is not None:
+                self._owner.wake()

@@ -1,0 +1,34 @@
+"""Tells our rules that a process is at work. Datagrams on loopback do that, since a changed set would have
+every table compared again. The rules know them by their firewall mark, and drop them."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import sys
+from functools import partial
+
+from keepalive_py.kernel.namespaces import run_in
+
+
+class Heartbeat:
+    """Errors are ignored: the node may lack a family, and the rules expect nobody whom they have never
+    heard."""
+
+    def __init__(self, mark: int, port: int, namespace: str | None = None) -> None:
+        self._senders: dict[tuple[str, int], socket.socket] = {}
+        for family, loopback in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+            with contextlib.suppress(OSError):
+                sender = run_in(namespace, partial(socket.socket, family, socket.SOCK_DGRAM))
+                self._senders[loopback, port] = sender
+                sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark.to_bytes(4, sys.byteorder))
+
+    def send(self) -> None:
+        for destination, sender in self._senders.items():
+            with contextlib.suppress(OSError):
+                sender.connect(destination)  # so that its port is open to no other host
+                sender.send(b"", socket.MSG_DONTWAIT)
+
+    def close(self) -> None:
+        for sender in self._senders.values():
+            sender.close()

@@ -1,0 +1,185 @@
+"""What we take from the kernel and share with the host: tables, hooks, marks, labels, log groups and queues.
+
+No other file names a table, or has the priority of a hook. The removal of leftovers, `clean-up`, the test for
+collisions and docs/kernel.md derive from this one.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final, NamedTuple
+
+# ---------------------------------------------------------------- tables
+
+PREFIX: Final = "keepalive_py"  # of all names that the configuration does not give
+# nft(8) lists names without quotes, so it reads one that ends with a blank as another name. A saved ruleset
+# therefore never refers to such a table or set, and cannot fail on it. A table with an owner needs that: the
+# kernel refuses a whole file that touches one.
+PRIVATE: Final = " "
+
+
+class Use(enum.Enum):
+    """What a table is for. It is a leftover if the configuration has no such thing."""
+
+    ACCESS = "access lists"
+    SERVICES = "the nftables dataplane"
+    FLOWTABLE = "`flowtable`"
+    FULLNAT = "FULLNAT"
+    SESSIONS = "FULLNAT, or the nftables dataplane"
+    REPLICATION = "`session_replication`"
+    OBSERVING = "`observe_clients`"
+    RELAYING = "`check_via_service` or `observe_clients`, with DR or TUN"
+    GROUPS = "`nftables_ipvs`"
+    VRRP = "`no_accept`, `use_vmac`"
+    DOCTOR = "`doctor`"
+
+
+TABLES: Final[dict[str, Use]] = {}  # in the order of their repair
+
+
+def _table(name: str, use: Use) -> str:
+    TABLES[name] = use
+    return name
+
+
+ACCESS_TABLE: Final = _table(f"{PREFIX}_access", Use.ACCESS)
+ACCESS_COPY: Final = _table(f"{PREFIX}_access_owned{PRIVATE}", Use.ACCESS)
+FLUSH_GUARD: Final = _table(f"{PREFIX}_flush_guard{PRIVATE}", Use.SESSIONS)
+SERVICES_TABLE: Final = _table(f"{PREFIX}_services", Use.SERVICES)
+FULLNAT_TABLE: Final = _table(PREFIX, Use.FULLNAT)
+RELAY_TABLE: Final = _table(f"{PREFIX}_relay", Use.RELAYING)
+STRAY: Final = _table(f"{PREFIX}_stray", Use.SESSIONS)
+SHARED: Final = _table(f"{PREFIX}_shared", Use.SESSIONS)
+TIMEOUTS: Final = _table(f"{PREFIX}_timeouts", Use.SESSIONS)
+LOCAL: Final = _table(f"{PREFIX}_local", Use.SESSIONS)
+SYN_PROXY: Final = _table(f"{PREFIX}_syn_proxy", Use.SESSIONS)
+CLIENTS_TABLE: Final = _table(f"{PREFIX}_clients", Use.OBSERVING)
+FLOW_TABLE: Final = _table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
+REPLICATION_TABLE: Final = _table(f"{PREFIX}_replication", Use.REPLICATION)
+DOCTOR_TABLE: Final = _table(f"{PREFIX}_doctor", Use.DOCTOR)  # owned, and with a random suffix
+TRIAL_TABLE: Final = f"{PREFIX}_trial"  # is never committed
+# The configuration can rename these two, so they are known by their chains. Each family has its own.
+GROUPS_TABLE, GROUPS_CHAINS = _table("keepalived_ipvs", Use.GROUPS), frozenset({"in"})
+VRRP_TABLE, VRRP_CHAINS = _table("keepalived", Use.VRRP), frozenset({"in", "out", "vmac_reports"})
+
+# ---------------------------------------------------------------- hooks
+
+PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
+FILTER, NAT = "filter", "nat"
+FIRST, LAST = -(1 << 31), (1 << 31) - 1  # priorities; the doctor has both at every hook
+
+
+class Hook(NamedTuple):
+    type: str
+    number: int
+    priority: int
+    device: str = ""  # of INGRESS
+
+
+class Stop(NamedTuple):
+    """A place on a packet's way. Without a `table` it is the kernel's, or the usual one of a firewall."""
+
+    hook: Hook
+    table: str
+    what: str
+
+
+WAY: Final[list[Stop]] = []
+
+
+def _at(number: int, priority: int, kind: str, table: str, what: str) -> Hook:
+    WAY.append(Stop(Hook(kind, number, priority), table, what))
+    return WAY[-1].hook
+
+
+class Hooks:
+    """A packet's way, from top to bottom. The chains of the type NAT run together at the place of the
+    kernel's NAT, see only the first packet of a connection, and end with the first that translates it."""
+
+    RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
+    _at(PREROUTING, -200, FILTER, "", "connection tracking")
+    PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")
+    SERVER_ENDS = _at(PREROUTING, -151, FILTER, REPLICATION_TABLE, "reports that a server ends a connection")
+    UNKNOWN_HELD = _at(PREROUTING, -150, FILTER, REPLICATION_TABLE, "holds packets of unknown connections")
+    ACCESS_EARLY = _at(PREROUTING, -101, FILTER, ACCESS_TABLE, "bars clients, also on open connections")
+    TRACE_MARK = _at(PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
+    _at(PREROUTING, -100, FILTER, "", "destination NAT")
+    ACCESS_PROXY = _at(PREROUTING, -111, NAT, ACCESS_TABLE, "bars clients from the SYN proxy")
+    NOT_BALANCED = _at(PREROUTING, -110, NAT, SYN_PROXY, "keeps the proxy's packets from being balanced")
+    ARRIVED_TRACKED = _at(PREROUTING, -95, NAT, CLIENTS_TABLE, "counts SYNs, if all services are tracked")
+    ACCESS_BALANCE = _at(PREROUTING, -91, NAT, ACCESS_TABLE, "bars clients, after the host's own NAT")
+    BALANCE = _at(PREROUTING, -90, NAT, SERVICES_TABLE, "chooses the server")
+    UNBALANCED = _at(PREROUTING, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
+    ARRIVED = _at(PREROUTING, -95, FILTER, CLIENTS_TABLE, "counts SYNs otherwise")
+
+    PROXY_ACK_IN = _at(INPUT, -140, FILTER, SYN_PROXY, "tests the cookie of an ACK")
+    STRAY_IN = _at(INPUT, -20, FILTER, STRAY, "drops invalid segments, which a firewall may reject")
+    NO_ACCEPT_IN = _at(INPUT, -1, FILTER, VRRP_TABLE, "drops packets for a virtual address")
+    GROUP_MARKS = _at(INPUT, -1, FILTER, GROUPS_TABLE, "marks groups; `nftables_ipvs_priority` moves it")
+    _at(INPUT, 0, FILTER, "", "the host's firewall")
+    COUNT_IN = _at(INPUT, 80, FILTER, SERVICES_TABLE, "counts packets")
+    ACCESS_IPVS = _at(INPUT, 90, FILTER, ACCESS_TABLE, "bars clients from IPVS")
+    STRAY_PASSED = _at(INPUT, 90, FILTER, STRAY, "untracks invalid segments of NAT")
+    SHARED_IN = _at(INPUT, 90, FILTER, SHARED, "follows replies to a client on the node")
+    PROXY_SYN_IN = _at(INPUT, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
+    DIRECT_TIMEOUTS = _at(INPUT, 95, FILTER, TIMEOUTS, "lets the entries of DR and TUN expire")
+    TRACE_MARK_IN = _at(INPUT, 97, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
+    _at(INPUT, 98, FILTER, "", "IPVS takes requests, and sends them through `output`")
+    _at(INPUT, 100, FILTER, "", "source NAT")
+    OPENED_IN = _at(INPUT, 80, NAT, SERVICES_TABLE, "counts a connection to a server on the node")
+    RESTORE_IN = _at(INPUT, 110, FILTER, SHARED, "gives a reply the source of its connection")
+
+    PROXY_ACK = _at(FORWARD, -140, FILTER, SYN_PROXY, "tests the cookie of an ACK")
+    HANDSHAKES = _at(FORWARD, -50, FILTER, CLIENTS_TABLE, "follows handshakes, and holds refusals back")
+    STRAY_FORWARD = _at(FORWARD, -20, FILTER, STRAY, "drops invalid segments, which a firewall may reject")
+    NO_SESSION = _at(FORWARD, -10, FILTER, LOCAL, "refuses packets for a local address without a session")
+    _at(FORWARD, 0, FILTER, "", "the host's firewall")
+    SHARED_FORWARD = _at(FORWARD, 90, FILTER, SHARED, "follows the replies of servers of several services")
+    PROXY_SYN = _at(FORWARD, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
+    _at(FORWARD, 100, FILTER, "", "IPVS translates replies")
+    RESTORE = _at(FORWARD, 110, FILTER, SHARED, "gives a reply the source of its connection")
+    OFFLOAD = _at(FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable")
+
+    _at(OUTPUT, -200, FILTER, "", "connection tracking")
+    _at(OUTPUT, -100, FILTER, "", "destination NAT")
+    BALANCE_OUT = _at(OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node")
+    UNBALANCED_OUT = _at(OUTPUT, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
+    NO_ACCEPT_OUT = _at(OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC")
+    _at(OUTPUT, 0, FILTER, "", "the host's firewall")
+    HANDSHAKES_OUT = _at(OUTPUT, 50, FILTER, CLIENTS_TABLE, "follows the requests of IPVS, takes heartbeats")
+
+    COUNT = _at(POSTROUTING, 80, FILTER, SERVICES_TABLE, "counts packets")
+    COPY_CLIENTS = _at(POSTROUTING, 80, FILTER, FLUSH_GUARD, "copies persistent clients")
+    CLIENT_RESETS = _at(POSTROUTING, 90, FILTER, SHARED, "forgets a connection that its client resets")
+    _at(POSTROUTING, 100, FILTER, "", "source NAT")
+    SET_TIMEOUTS = _at(POSTROUTING, 70, NAT, TIMEOUTS, "gives a connection its timeouts")
+    SYN_LEAVES = _at(POSTROUTING, 75, NAT, CLIENTS_TABLE, "counts the SYNs of each server")
+    OPENED = _at(POSTROUTING, 80, NAT, SERVICES_TABLE, "counts a connection, keeps a persistent client")
+    ESTABLISHED = _at(POSTROUTING, 90, NAT, REPLICATION_TABLE, "asks for the events of a connection")
+    LOCAL_ADDRESS = _at(POSTROUTING, 100, NAT, FULLNAT_TABLE, "gives a connection a local address")
+    UNTRANSLATED = _at(POSTROUTING, 101, NAT, FLUSH_GUARD, "drops what has got no local address")
+    CLIENT_ENDS = _at(POSTROUTING, 110, FILTER, REPLICATION_TABLE, "reports a client's reset or new SYN")
+    RELAY_REQUEST = _at(POSTROUTING, 400, FILTER, RELAY_TABLE, "sends a check to the virtual address")
+    HIDE_RESET = _at(POSTROUTING, LAST - 2, FILTER, SYN_PROXY, "hides a server's reset from the SYN proxy")
+    _at(POSTROUTING, LAST - 1, FILTER, "", "the SYN proxy adjusts packets")
+    SHOW_RESET = _at(POSTROUTING, LAST, FILTER, SYN_PROXY, "makes it a reset again")
+
+
+# The kernel runs chains of equal priority in any order. Only these may share one.
+UNORDERED: Final = {
+    Hooks.ACCESS_EARLY: "the doctor changes no packet",
+    Hooks.GROUP_MARKS: "these are keepalived's, and the drop does not depend on the mark",
+    Hooks.ACCESS_IPVS: "the lists read nothing that the others change in a request",
+    Hooks.PROXY_SYN_IN: "the proxy has no service with DR or TUN",
+    Hooks.COUNT: "neither changes a packet",
+}
+
+# ---------------------------------------------------------------- numbers
+
+PROBE_MARK, RESENT_MARK = 0x6B700050, 0x6B700051
+OBSERVER_BEAT, REPLICATION_BEAT = 0x6B700042, 0x6B700052
+PROXIED: Final = 0x6B707953  # a mark of conntrack, for the SYN proxy; its entry never gets into the table
+LABELS: Final = range(32, 128)  # of conntrack: the expiry and the stamp of a replicated connection
+LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
+QUEUES: Final = range(47840, 47856)  # the relay takes the first free one
+TC_PRIORITY: Final = 49  # of our eBPF filters: after those that want to be first, before the default of 49152
