@@ -30,8 +30,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from keepalive_py.lab.daemons import installed_program
+
 HERE = Path(__file__).resolve().parent
-PROGRAM = Path(sys.executable).parent / "keepalive-py"
+PROGRAM = Path(installed_program())
 CLONE_NEWNET = 0x40000000  # linux/sched.h
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1  # linux/sockios.h, linux/if.h
 JSON_DUMP_SIGNAL = signal.SIGRTMIN + 2

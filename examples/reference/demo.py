@@ -175,7 +175,7 @@ class Demo:
         for row in rows:
             print("   {:6}{:20}{:15}{:18}{:14}{}".format(*row))
         server, peer, client = request(connection)
-        refusals = [line.removeprefix(NO_TOA) for line in self.daemon.lines() if line.startswith(NO_TOA)]
+        refusals = [line.partition(NO_TOA)[2] for line in self.daemon.lines() if NO_TOA in line]
         if client == own:
             print(f"   {server} is called by {peer}, and reads the client {client} in a TCP option.")
         elif refusals:

@@ -14,6 +14,7 @@ from typing import Final
 
 from keepalive_py.bfd.speaker import Speaker
 from keepalive_py.system import succession
+from keepalive_py.system.process import set_scheduler
 
 PRIORITY: Final = 11  # of the real-time class: above VRRP, whose intervals are longer
 
@@ -22,7 +23,7 @@ async def serve(end: socket.socket) -> None:
     speaker = Speaker(lambda name, verdict: None)
     speaker.attach(asyncio.get_running_loop())
     with contextlib.suppress(OSError):
-        os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(PRIORITY))
+        set_scheduler(os.SCHED_RR, PRIORITY)
     try:
         speaker.resume(*succession.ask(end, succession.TAKE, timeout=None))
     except OSError:  # there is no upgrade after all

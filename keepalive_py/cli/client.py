@@ -45,7 +45,10 @@ class UnixConnection(http.client.HTTPConnection):
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         # Only a blocking connect(2) waits while the backlog is full; with Python's timeout it fails at once.
         seconds = math.ceil(self.timeout or 0)
-        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", seconds, 0))
+        # struct timeval has two numbers of 32 or 64 bits, whatever the size of a long.
+        size = len(self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
+        timeval = struct.pack("qq" if size == 16 else "ii", seconds, 0)
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval)
         try:
             self.sock.connect(self.path)
         except BlockingIOError:

@@ -17,12 +17,13 @@ from keepalive_py import __version__
 from keepalive_py.cli.client import VARIABLE, NotAnswered, control_argument
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.former_names import add_former_names
-from keepalive_py.cli.help import TaskFormatter
-from keepalive_py.cli.output import safe_output
+from keepalive_py.cli.help import TASKS, TaskFormatter
+from keepalive_py.cli.output import safe_output, unexpected
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.atomic_write import open_null
+from keepalive_py.system.linux import IS_LINUX, needs_linux
 
 # The files of `commands/`. `help.TASKS` gives the order of --help.
 FILES = (
@@ -61,6 +62,19 @@ FILES = (
     "toa",
     "lab",
 )
+# Those that import nothing that only Linux has. Elsewhere the program has no others.
+WORKSTATION_FILES = (
+    *(name for name in FILES if name.startswith("config.")),
+    "announcer.render",
+    "ecmp",
+    "completion",
+)
+LINUX_COMMANDS = {name for names in TASKS.values() for name in names} - {
+    "config",
+    "render",
+    "ecmp",
+    "completion",
+}
 FALLBACK_ENCODING_ERRORS = "keepalive-ctl"  # name of `encode_fallback` among the codecs
 EXIT_FAILED, EXIT_NOT_ANSWERED, EXIT_INTERNAL = 1, 2, 70
 GROUPS = {
@@ -97,7 +111,7 @@ def status_of(words: Sequence[str] | None) -> int:
             print(f"keepalive-ctl: {message_of(error)}", file=sys.stderr)
         return EXIT_NOT_ANSWERED if isinstance(error, NotAnswered) else EXIT_FAILED
     except Exception as error:  # the boundary: an operator never sees a traceback
-        print(f"keepalive-ctl: internal error: {type(error).__name__}: {error}", file=sys.stderr)
+        print(f"keepalive-ctl: {unexpected(error)}", file=sys.stderr)
         if os.environ.get("KEEPALIVE_PY_DEBUG"):
             raise
         return EXIT_INTERNAL
@@ -127,7 +141,10 @@ def run(words: Sequence[str]) -> int:
     if not words:
         parser.print_help(sys.stderr)
         return 2
-    add_former_names(parser)
+    if IS_LINUX:
+        add_former_names(parser)
+    elif words[0] in LINUX_COMMANDS:
+        raise KeepaliveError(needs_linux(f"`{words[0]}`"))
     arguments = parser.parse_args(words)
     return int(arguments.run(arguments))
 
@@ -149,11 +166,12 @@ def discard_output() -> None:
 def commands(word: str = "") -> Iterator[Command]:
     """Return the commands of the file that is named as `word`, or all. Importing all of them can take longer
     than the command itself."""
-    file = next((name for name in FILES if name.rpartition(".")[2] == word.replace("-", "_")), "")
+    files = FILES if IS_LINUX else WORKSTATION_FILES
+    file = next((name for name in files if name.rpartition(".")[2] == word.replace("-", "_")), "")
     if file and any(command.name == word for command in commands_of(file)):
         yield from commands_of(file)
     else:
-        for name in FILES:
+        for name in files:
             yield from commands_of(name)
 
 
@@ -199,7 +217,8 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
     parser = Parser(
         prog="keepalive-ctl",
         description="Inspect and control keepalive-py on an LVS node, and work with its configuration.",
-        epilog="`keepalive-ctl COMMAND --help` shows options and examples.",
+        epilog="`keepalive-ctl COMMAND --help` shows options and examples."
+        + ("" if IS_LINUX else " The commands for a node need Linux."),
         formatter_class=TaskFormatter,
     )
     parser.add_argument("--version", action="version", version=f"keepalive-ctl {__version__}")

@@ -14,8 +14,9 @@ from collections.abc import Sequence
 
 from keepalive_py.cli import options as command_line
 from keepalive_py.cli.options import CommandLine, UsageError
-from keepalive_py.cli.output import safe_output
+from keepalive_py.cli.output import safe_output, unexpected
 from keepalive_py.cli.version import version_text
+from keepalive_py.system.linux import IS_LINUX, needs_linux
 
 EXIT_OK, EXIT_FATAL, EXIT_SOFTWARE, EXIT_MEMORY = 0, 1, 70, 204
 
@@ -54,7 +55,7 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
         print("out of memory", file=sys.stderr)
         return EXIT_MEMORY
     except Exception as error:  # the boundary: an operator never sees a traceback
-        print(f"keepalive-py: internal error: {type(error).__name__}: {error}", file=sys.stderr)
+        print(f"keepalive-py: {unexpected(error)}", file=sys.stderr)
         if os.environ.get("KEEPALIVE_PY_DEBUG"):
             raise
         return EXIT_SOFTWARE
@@ -69,6 +70,8 @@ def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False)
     if line.action == "version":
         print(version_text(), file=sys.stderr)
         return EXIT_OK
+    if not IS_LINUX and (line.action in ("signum", "genhash") or not line.options.config_test):
+        raise UsageError(needs_linux("keepalive-py without -t"))
     if line.action == "signum":
         return print_signum(line.rest[0])
     if line.action == "genhash":

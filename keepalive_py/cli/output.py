@@ -19,7 +19,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.printable import printable
 from keepalive_py.sources.files import FileSystem
 
-__all__ = ["clear_screen", "print_diagnostics", "safe_output", "write_document"]
+__all__ = ["clear_screen", "print_diagnostics", "safe_output", "unexpected", "write_document"]
 
 KEPT_CHARACTERS: Final = "\n\t"
 COLOUR: Final = re.compile(
@@ -92,3 +92,10 @@ def print_diagnostics(diagnostics: Iterable[Diagnostic], out: TextIO) -> None:
     color = out.isatty() and "NO_COLOR" not in os.environ
     for diagnostic in diagnostics:
         print(render_text(diagnostic, lines, color), file=out)
+
+
+def unexpected(error: Exception) -> str:
+    """Describe an exception that reached the end of a program."""
+    if isinstance(error, ModuleNotFoundError) and error.name in sys.stdlib_module_names:
+        return f"{sys.executable} was built without the module {error.name}: install a complete Python"
+    return f"internal error: {type(error).__name__}: {error}"

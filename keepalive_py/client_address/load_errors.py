@@ -16,6 +16,7 @@ from keepalive_py.client_address.modinfo import ModInfo
 from keepalive_py.config.blocks.toa import Parameter
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.system.syscalls import NUMBERS, processor
 
 __all__ = ["HostFacts", "ModuleRefused", "explain", "other_parameters", "unknown_parameter", "wrong_kernel"]
 
@@ -100,6 +101,8 @@ def _explain_errno(
         return wrong_kernel(info, host) or ("it is no module that this kernel understands", _rebuild(host))
     if number == errno.EEXIST:
         return "it is loaded already", f"unload it first (keepalive-ctl toa unload {module})"
+    if number == errno.ENOTSUP and processor() not in NUMBERS:
+        return f"keepalive-py cannot load a file on {processor()} processors", "use `source modprobe`"
     if number == errno.ENOSYS:
         return "this kernel takes no modules (CONFIG_MODULES)", "run one that does"
     if number == errno.ENOENT and not log:

@@ -6,12 +6,9 @@ refused with a `ModuleRefused`.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import gzip
-import lzma
 import os
-import platform
 import re
 import subprocess
 import tempfile
@@ -35,22 +32,19 @@ from keepalive_py.client_address.modinfo import parse as parse_module
 from keepalive_py.config.blocks.toa import SourceKind, ToaModule
 from keepalive_py.errors import KeepaliveError, WireError
 from keepalive_py.system.subprocesses import run_blocking
+from keepalive_py.system.syscalls import syscall
+
+try:
+    import lzma
+except ImportError:  # Python was built without it
+    lzma = None  # type: ignore[assignment]
 
 __all__ = ["Loader", "read_module_file"]
 
-# The numbers of (finit_module, delete_module), from the kernel's syscall tables.
-SYSCALL_NUMBERS: Final = {
-    "x86_64": (313, 176),
-    "aarch64": (273, 106),
-    "riscv64": (273, 106),
-    "loongarch64": (273, 106),
-    "ppc64le": (353, 129),
-    "s390x": (344, 129),
-}
 MODPROBE_TIMEOUT: Final = 30.0  # seconds for modprobe
 BUILD_TIMEOUT: Final = 600.0  # seconds for dkms, which compiles
 INSMOD: Final = re.compile(r"^insmod (\S+)", re.MULTILINE)
-COMPRESSED: Final[dict[str, Callable[[bytes], bytes]]] = {".gz": gzip.decompress, ".xz": lzma.decompress}
+COMPRESSED: Final = (".gz", ".xz")
 
 Run = Callable[[Sequence[str], float], "subprocess.CompletedProcess[str]"]
 
@@ -232,11 +226,10 @@ def read_module_file(module: str, path: str) -> tuple[bytes, ModInfo]:
         raise ModuleRefused(
             module, f"{path}: {error.strerror}", f"build it against the headers of {release} and put it there"
         ) from None
-    unpack = COMPRESSED.get(Path(path).suffix)
     try:
-        content = unpack(content) if unpack is not None else content
+        content = _unpacked(content, Path(path).suffix)
         return content, parse_module(content)
-    except (OSError, EOFError, lzma.LZMAError, WireError) as error:
+    except (OSError, EOFError, WireError) as error:
         hint = "unpack it first" if path.endswith(".zst") else ""
         raise ModuleRefused(module, f"{path}: {error}", hint) from None
 
@@ -252,6 +245,18 @@ def _explain_modprobe(module: str, errors: str, log: Sequence[str], info: ModInf
     return ModuleRefused(module, lines[-1] if lines else "modprobe failed and says nothing")
 
 
+def _unpacked(content: bytes, suffix: str) -> bytes:
+    """Raises OSError, EOFError and WireError."""
+    if suffix != ".xz":
+        return gzip.decompress(content) if suffix == ".gz" else content
+    if lzma is None:
+        raise WireError("this Python was built without the module lzma: unpack the file with unxz")
+    try:
+        return lzma.decompress(content)
+    except lzma.LZMAError as error:
+        raise WireError(str(error)) from None
+
+
 def _explain_unload(present: LoadedModule, number: int) -> ModuleRefused:
     if number in (errno.EBUSY, errno.EWOULDBLOCK):
         by = f"by {', '.join(present.holders)}" if present.holders else f"({present.users} users)"
@@ -261,15 +266,12 @@ def _explain_unload(present: LoadedModule, number: int) -> ModuleRefused:
     return ModuleRefused(present.name, f"{os.strerror(number)} (errno {number})")
 
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def _syscall(index: int, *arguments: object) -> int:
+def _syscall(name: str, *arguments: object) -> int:
     """Return 0 or the errno."""
-    numbers = SYSCALL_NUMBERS.get(platform.machine())
-    if numbers is None:
-        return errno.ENOSYS
-    return ctypes.get_errno() if _libc.syscall(numbers[index], *arguments) else 0
+    try:
+        return syscall(name, *arguments)
+    except OSError as error:
+        return error.errno or errno.EIO
 
 
 def _insert(path: str, content: bytes, parameters: str) -> int:
@@ -277,7 +279,7 @@ def _insert(path: str, content: bytes, parameters: str) -> int:
     memory if it is compressed."""
     descriptor = _in_memory(content) if Path(path).suffix in COMPRESSED else os.open(path, os.O_RDONLY)
     try:
-        return _syscall(0, descriptor, parameters.encode(), 0)
+        return _syscall("finit_module", descriptor, parameters.encode(), 0)
     finally:
         os.close(descriptor)
 
@@ -299,4 +301,4 @@ def _anonymous_file() -> IO[bytes]:
 
 
 def _delete(name: str) -> int:
-    return _syscall(1, name.encode(), os.O_NONBLOCK)
+    return _syscall("delete_module", name.encode(), os.O_NONBLOCK)

@@ -49,6 +49,7 @@ from keepalive_py.system import conditions, log, succession, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.orphans import reap_orphans
+from keepalive_py.system.signals import JSON_SIGNALS, UPGRADE_SIGNALS
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import cancel_and_wait, start_task
@@ -64,7 +65,6 @@ __all__ = ["DaemonRuntime"]
 
 EXIT_OK, EXIT_FATAL, EXIT_PERMISSION = 0, 1, 4
 NOT_PERMITTED: Final = {errno.EPERM, errno.EACCES}
-SIGNAL_JSON: Final = signal.SIGRTMIN + 2
 SIGNAL_CLEAR: Final = signal.SIGRTMAX - 1
 DBUS_METHODS: Final = {
     "PrintData": signal.SIGUSR1, "PrintStats": signal.SIGUSR2, "PrintStatsClear": SIGNAL_CLEAR,
@@ -289,9 +289,9 @@ class DaemonRuntime:
             signal.SIGINT: self.on_interrupt,
             signal.SIGUSR1: lambda: self.dump(lambda files: files.data()),
             signal.SIGUSR2: lambda: self.dump(lambda files: files.statistics()),
-            SIGNAL_JSON: lambda: self.dump(lambda files: files.as_json()),
+            **dict.fromkeys(JSON_SIGNALS, lambda: self.dump(lambda files: files.as_json())),
             SIGNAL_CLEAR: lambda: self.dump(lambda files: files.statistics(clears_vrrp=True)),
-            upgrade.SIGNAL: self.upgrades.requested.set,
+            **dict.fromkeys(UPGRADE_SIGNALS, self.upgrades.requested.set),
         }
 
     def on_interrupt(self) -> None:

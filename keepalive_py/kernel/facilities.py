@@ -21,6 +21,7 @@ from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import TRIAL_TABLE, Hooks
 from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.syscalls import UnknownProcessor
 
 __all__ = ["Facility", "find_lack"]
 
@@ -48,6 +49,8 @@ def find_lack(facility: Facility, namespace: str | None = None) -> str | None:
         return "this kernel has no nftables" if missing.feature == "nf_tables" else None
     except nft_socket.RulesUnsupported as error:
         return f"nftables answers: {os.strerror(error.errno)}"
+    except UnknownProcessor as error:
+        return str(error.strerror)
     except (KeepaliveError, OSError) as error:
         if getattr(error, "errno", 0) == errno.ENOSYS:
             return f"the kernel answers: {os.strerror(errno.ENOSYS)}"

@@ -6,10 +6,12 @@ import http.client
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Callable
 from http import HTTPStatus
 from pathlib import Path
@@ -19,6 +21,12 @@ from keepalive_py.lab.namespace import LIMIT, Namespace
 from keepalive_py.lab.waiting import LabError, eventually
 
 STAMP = re.compile(r"^\w{3} \w{3} [ \d]\d \d\d:\d\d:\d\d \d{4}: ")  # at the start of a line on the console
+
+
+def installed_program() -> str:
+    """Return keepalive-py of this Python. Outside a virtual environment, pip puts it in another directory."""
+    directories = (str(Path(sys.executable).parent), sysconfig.get_path("scripts"), *os.get_exec_path())
+    return shutil.which("keepalive-py", path=os.pathsep.join(directories)) or "keepalive-py"
 
 
 class Child(Protocol):
@@ -125,7 +133,7 @@ class Daemon:
 class KeepalivePy(Daemon):
     """keepalive-py, as installed beside the running interpreter."""
 
-    program = str(Path(sys.executable).parent / "keepalive-py")
+    program = installed_program()
 
     @property
     def control(self) -> Path:

@@ -19,9 +19,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 from keepalive_py.lab.namespace import Namespace, link
+from keepalive_py.lab.waiting import LabError
 
 VIP: Final = "192.0.2.10"
 IPV6_PREFIX: Final = "fd00::"
@@ -44,6 +46,8 @@ class ClusterNetwork:
     def __init__(self, nodes: int) -> None:
         self.numbers = tuple(range(1, nodes + 1))
         self.namespaces: dict[str, Namespace] = {}
+        if not Path("/proc/sys/net/ipv6/fib_multipath_hash_policy").exists():
+            raise LabError("the lab needs Linux 4.17 or newer with IPv6; `lab accept` needs neither")
         try:
             self.client, self.bridge = self._namespace("client"), self._namespace("bridge")
             self.switches = {j: self._namespace(f"switch{j}") for j in SWITCHES}

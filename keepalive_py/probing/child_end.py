@@ -12,23 +12,23 @@ import os
 import threading
 from functools import cache
 
+from keepalive_py.system.syscalls import syscall
+
 __all__ = ["has_pidfd", "open_end"]
 
 
 def open_end(pid: int) -> int:
     """Return the descriptor for a child that has not been reaped. Raises OSError."""
-    return os.pidfd_open(pid) if has_pidfd() else _open_pipe(pid)
+    return syscall("pidfd_open", pid, 0) if has_pidfd() else _open_pipe(pid)
 
 
 @cache
 def has_pidfd() -> bool:
     """Return whether pidfd_open(2) works. Older container runtimes refuse it with EPERM. Raises OSError."""
-    if not hasattr(os, "pidfd_open"):  # Python was built with the headers of an older kernel
-        return False
     try:
-        os.close(os.pidfd_open(os.getpid()))
+        os.close(syscall("pidfd_open", os.getpid(), 0))
     except OSError as error:
-        if error.errno not in (errno.ENOSYS, errno.EPERM):
+        if error.errno not in (errno.ENOSYS, errno.EPERM, errno.ENOTSUP):
             raise
         return False
     return True

@@ -19,6 +19,8 @@ import threading
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple, TextIO
 
+from keepalive_py.system.linux import IS_LINUX
+
 __all__ = [
     "ForeignFile",
     "append_text",
@@ -34,7 +36,7 @@ __all__ = [
 
 PRIVATE_MODE: Final = 0o600
 DRAFT_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+PATH_FLAGS: Final = (os.O_PATH if IS_LINUX else os.O_RDONLY) | os.O_NOFOLLOW | os.O_CLOEXEC
 # Errors of open(2) for a file of another user (fs.protected_regular), a directory, a link, a FIFO.
 FOREIGN_FILE_ERRORS: Final = frozenset({errno.EACCES, errno.EISDIR, errno.ELOOP, errno.ENXIO})
 SHARED: Final = "in a directory that others can write to"
@@ -232,6 +234,9 @@ def _place_of(path: str, follow: bool = False) -> Iterator[Place]:
 def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
     """Open the directory and return its descriptor, the name in it, and whether the name is `magic` (see
     Place)."""
+    if not IS_LINUX:  # only Linux can open a link itself, so the system follows those of the directories
+        parent, name = os.path.split(os.path.realpath(path) if follow else path)
+        return os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY), name, False
     names = _names(path)
     directory = os.open("/" if path.startswith("/") else ".", PATH_FLAGS | os.O_DIRECTORY)
     links = 0

@@ -31,6 +31,7 @@ NAME_FILE = "/proc/self/comm"
 DESCRIPTOR_TABLE_SIZE = 1024
 
 Warn = Callable[[str], None]
+SchedParam = ctypes.c_int * 16  # struct sched_param: the priority, and in musl reserved fields
 
 
 def fill_standard_descriptors() -> None:
@@ -75,7 +76,7 @@ class OwnProcess:
         self.umask = DEFAULT_UMASK
         self.inherited_cpus = tuple(sorted(os.sched_getaffinity(0)))
         self._inherited_nice = os.getpriority(os.PRIO_PROCESS, 0)
-        self._inherited_policy = os.sched_getscheduler(0), os.sched_getparam(0)
+        self._inherited_policy = scheduler()
         self._options = options
         self._warn = warn
         self._applied: dict[str, object] = {}
@@ -95,7 +96,7 @@ class OwnProcess:
         if self._is_new("realtime", realtime):
             with self._setting("checker_rt_priority", f"set the realtime priority to {realtime}"):
                 if realtime is None:
-                    os.sched_setscheduler(0, *self._inherited_policy)
+                    set_scheduler(*self._inherited_policy)
                 else:
                     go_realtime(realtime)
         if self._is_new("cpus", settings.checker_cpu_affinity or None):
@@ -145,7 +146,24 @@ def set_affinity(cpus: Collection[int]) -> None:
 
 def go_realtime(priority: int) -> None:
     """Use SCHED_RR for this process, but not for the scripts that it starts."""
-    os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
+    set_scheduler(os.SCHED_RR | os.SCHED_RESET_ON_FORK, priority)
+
+
+def scheduler() -> tuple[int, int]:
+    """Return the policy and the real-time priority of this thread."""
+    policy, parameters = ctypes.c_int(), SchedParam()
+    ctypes.CDLL(None).pthread_getschedparam(_this_thread(), ctypes.byref(policy), parameters)
+    return policy.value, parameters[0]
+
+
+def set_scheduler(policy: int, priority: int) -> None:
+    """Set them for this thread. Raises OSError. In musl, os.sched_setscheduler always fails with ENOSYS."""
+    if number := ctypes.CDLL(None).pthread_setschedparam(_this_thread(), policy, SchedParam(priority)):
+        raise OSError(number, os.strerror(number))
+
+
+def _this_thread() -> ctypes.c_ulong:
+    return ctypes.c_ulong(threading.get_ident())
 
 
 def lock_memory(is_locked: bool) -> None:

@@ -16,6 +16,7 @@ from typing import Final, NoReturn
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.identity import KEEPALIVED, OUR_SIGNAL
+from keepalive_py.system.signals import JSON_SIGNALS, UPGRADE_SIGNALS
 from keepalive_py.system.stored import Format, Unreadable
 from keepalive_py.system.subprocesses import run
 
@@ -38,7 +39,7 @@ TOLERATED_STATUSES: Final = frozenset({4, 5, 6})
 HANDOVER: Final = Format("KEEPALIVE_PY_HANDOVER", 1)
 PID_VARIABLE: Final = "KEEPALIVE_PY_UPGRADE"
 STARTED_VARIABLE: Final = "KEEPALIVE_PY_STARTED"
-IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, SIGNAL)
+IGNORED_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, *JSON_SIGNALS, *UPGRADE_SIGNALS)
 
 
 def _working_directory() -> str:

@@ -35,6 +35,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import forked, identity, keeper, log
 from keepalive_py.system.conditions import Condition, next_pause
 from keepalive_py.system.identity import SENDER
+from keepalive_py.system.signals import JSON_SIGNALS
 from keepalive_py.system.subprocesses import Process, start_python
 from keepalive_py.system.tasks import start_task
 
@@ -304,7 +305,7 @@ class WorkerProcess:
 
 
 IGNORED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-DUMP_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGRTMAX - 1)
+DUMP_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2, *JSON_SIGNALS, signal.SIGRTMAX - 1)
 Serve = Callable[[Channel, asyncio.Queue[Any]], Awaitable[None]]
 
 

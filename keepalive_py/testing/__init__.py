@@ -31,6 +31,12 @@ Only the host is replaced: configuration, health, plan, table writer, announcer,
 daemon's own. What is exported here is stable, the rest is not.
 """
 
+# ruff: noqa: E402
+from keepalive_py.system.linux import IS_LINUX
+
+if not IS_LINUX:
+    raise ImportError("the test kit needs Linux: run the tests in a container or a virtual machine")
+
 from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import ConfigError

@@ -12,7 +12,7 @@ from typing import Final
 
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
-from keepalive_py.system.process import lock_memory, refused_setting, set_affinity
+from keepalive_py.system.process import go_realtime, lock_memory, refused_setting, set_affinity
 from keepalive_py.vrrp.process_settings import ProcessSettings
 
 __all__ = ["hasten_start", "schedule"]
@@ -43,7 +43,7 @@ def schedule(settings: ProcessSettings) -> list[Problem]:
             problems.append(refused_setting("vrrp_cpu_affinity", error))
     priority = settings.realtime_priority or DEFAULT_PRIORITY
     try:
-        os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
+        go_realtime(priority)
     except OSError as error:
         if settings.realtime_priority:
             problems.append(refused_setting("vrrp_rt_priority", error))

@@ -10,7 +10,6 @@ Needs CAP_SYS_PTRACE and Linux 5.6. These functions block.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import socket
 from collections.abc import Iterator
@@ -18,13 +17,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from keepalive_py.system.syscalls import syscall
+
 __all__ = ["save_syn"]
 
-PIDFD_GETFD: Final = 438  # the same number on all architectures
 TCP_SAVE_SYN: Final = 27  # linux/tcp.h
 LISTEN: Final = "0A"  # state in /proc/net/tcp
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def save_syn(proc: Path = Path("/proc")) -> int:
@@ -57,11 +55,9 @@ def _listening(process: Path) -> Iterator[str]:
 
 def _save_syn(process: int, descriptor: int) -> None:
     """Raises OSError."""
-    pidfd = os.pidfd_open(process)
+    pidfd = syscall("pidfd_open", process, 0)
     try:
-        copy = _libc.syscall(PIDFD_GETFD, pidfd, descriptor, 0)
-        if copy < 0:
-            raise OSError(ctypes.get_errno(), "pidfd_getfd")
+        copy = syscall("pidfd_getfd", pidfd, descriptor, 0)
         with closing(socket.socket(fileno=copy)) as listener:
             listener.setsockopt(socket.IPPROTO_TCP, TCP_SAVE_SYN, 1)
     finally:

@@ -21,6 +21,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.bpf import syscall
 from keepalive_py.kernel.bpf.syscall import Map
+from keepalive_py.system.syscalls import UnknownProcessor, processor
 
 __all__ = [
     "AttachedProgram",
@@ -127,6 +128,8 @@ def explain(action: str, error: OSError) -> KernelError | FeatureMissing:
     number = error.errno or errno.EIO
     if number == errno.ENOSYS:
         return FeatureMissing("eBPF", "a kernel with CONFIG_BPF_SYSCALL")
+    if isinstance(error, UnknownProcessor):
+        return FeatureMissing("eBPF", f"a processor that keepalive-py supports, which {processor()} is not")
     hint = ""
     if number == errno.EPERM:
         hint = "needs CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN (before Linux 5.8: CAP_SYS_ADMIN)"

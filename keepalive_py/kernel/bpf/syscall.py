@@ -10,27 +10,19 @@ import ctypes
 import enum
 import errno
 import os
-import platform
 import struct
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-SYSCALL_NUMBERS: Final = {
-    "x86_64": 321,
-    "aarch64": 280,
-    "riscv64": 280,
-    "loongarch64": 280,
-    "ppc64le": 361,
-}
+from keepalive_py.system.syscalls import syscall
+
 PERCPU_ARRAY: Final = 6
 SOCKET_STORAGE: Final = 24
 ATTACH_MULTI: Final = 2  # beside programs of others
 MAX_PROGRAMS: Final = 64  # of one kind that a control group can have
 MAX_MAPS: Final = 64  # of one program
 VERIFIER_LOG_BYTES: Final = 1 << 24
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Command(enum.IntEnum):
@@ -51,16 +43,10 @@ class Command(enum.IntEnum):
 
 def bpf(command: Command, attributes: bytes | ctypes.Array[ctypes.c_char]) -> int:
     """Execute a command. A buffer as `attributes` also takes what the kernel returns."""
-    number = SYSCALL_NUMBERS.get(platform.machine())
-    if number is None:
-        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
     buffer = (
         attributes if isinstance(attributes, ctypes.Array) else ctypes.create_string_buffer(attributes, 128)
     )
-    result: int = _libc.syscall(number, int(command), buffer, len(buffer))
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
+    return syscall("bpf", int(command), buffer, len(buffer))
 
 
 def possible_cpus() -> int:

@@ -68,9 +68,7 @@ def test_scheduling_is_ours_and_not_the_scripts_and_ends_with_its_keywords(
     asked: list[object] = []
     monkeypatch.setattr(os, "setpriority", lambda *words: asked.append(words))
     monkeypatch.setattr(os, "sched_setaffinity", lambda *words: asked.append(words))
-    monkeypatch.setattr(
-        os, "sched_setscheduler", lambda pid, policy, param: asked.append((policy, param.sched_priority))
-    )
+    monkeypatch.setattr(process, "set_scheduler", lambda *words: asked.append(words))
     settings = GlobalDefs(checker_priority=-5, checker_rt_priority=20, checker_cpu_affinity=(0, 1))
     for each in (GlobalDefs(), settings, settings, GlobalDefs()):
         own.apply(each)

@@ -104,7 +104,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
     unaudited = re.compile(
         r"\bctypes\.(CDLL|cdll|PyDLL)|os\.(mkfifo|mknod|sched_set|setpriority|nice|setns|unshare|chroot|set\w*id\b)"
         r"|setrlimit|prlimit|dir_fd=|fcntl\.ioctl|\bimport (syslog|multiprocessing)"
-        r"|os\.umask|threading\.(Thread|Timer)\(|start_new_thread"
+        r"|os\.umask|threading\.(Thread|Timer)\(|start_new_thread|\bsyscall\("
     )
     modules = {
         str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if unaudited.search(path.read_text())
@@ -115,7 +115,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "kernel/bpf/syscall.py", "kernel/namespaces.py", "probing/connection.py", "probing/ring.py",
         "system/atomic_write.py", "system/background.py", "system/forked.py", "system/gc_control.py",
         "system/identity.py", "system/process.py", "track_file/inotify.py", "vrrp/event_loop.py",
-        "vrrp/process.py", "vrrp/scheduling.py", "kernel/iptables_legacy.py",
+        "vrrp/process.py", "vrrp/scheduling.py", "kernel/iptables_legacy.py", "system/syscalls.py",
         "client_address/component.py", "probing/calculator.py", "probing/child_end.py",
         "python_checks/calling.py", "python_checks/forked_runs.py",
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",

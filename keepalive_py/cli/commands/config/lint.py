@@ -22,8 +22,10 @@ from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, te
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import choose, in_use
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, Table
+from keepalive_py.system.linux import IS_LINUX, needs_linux
 
 
 def lint_arguments(parser: argparse.ArgumentParser) -> None:
@@ -73,6 +75,8 @@ def run_import(args: argparse.Namespace) -> int:
 
 def _services(args: argparse.Namespace) -> tuple[list[Found], list[Diagnostic]]:
     if args.saved is None:
+        if not IS_LINUX:
+            raise KeepaliveError(needs_linux("reading the IPVS table"))
         return from_table(asyncio.run(_read(args.namespace))), []
     content = read_input(args.saved).encode("utf-8", "surrogateescape")
     return from_ipvsadm(clean_text(content, "replace"), args.saved)
