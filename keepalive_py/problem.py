@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass, replace
@@ -14,10 +14,17 @@ MAX_OF_A_KIND: Final = 10
 
 
 class Severity(enum.Enum):
-    """CRITICAL: clients are known to fail, or would on this node. WARNING: a suspicion, or lost reserves."""
+    """CRITICAL: clients are known to fail, or would on this node. WARNING: a suspicion, or lost reserves.
+    NOTE: it costs nothing, or is expected; no alert and no exit status counts it."""
 
     CRITICAL = "critical"
     WARNING = "warning"
+    NOTE = "note"
+
+    @property
+    def rank(self) -> int:
+        """0 for the worst."""
+        return list(Severity).index(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +59,18 @@ class Problem:
         kind, what, where, evidence, remedy = (
             str(row.get(name, "")) for name in ("kind", "what", "where", "evidence", "remedy")
         )
-        is_critical = row.get("severity") == Severity.CRITICAL.value
-        return cls(
-            kind, what, where, evidence, remedy, Severity.CRITICAL if is_critical else Severity.WARNING
-        )
+        severity = next((each for each in Severity if each.value == row.get("severity")), Severity.WARNING)
+        return cls(kind, what, where, evidence, remedy, severity)
+
+    def unless_expected(self, expected: Iterable[Sequence[str]]) -> Problem:
+        """Return it as a note if a line of `expected_problem` has its kind, and no place or its place. The
+        name of a block is enough."""
+        if self.severity is Severity.NOTE:
+            return self
+        places = {self.where, self.where.partition(" ")[2] if self.where.count(" ") == 1 else self.where}
+        if any(kind == self.kind and (not named or places.intersection(named)) for kind, *named in expected):
+            return replace(self, what=f"{self.what}, as expected", remedy="", severity=Severity.NOTE)
+        return self
 
 
 def merged(problems: Iterable[Problem]) -> list[Problem]:

@@ -4,8 +4,66 @@
 groups:
   - name: keepalive_py
     rules:
+      # The nodes of each VRRP address. A node that does not respond stays a member.
+      - record: keepalive:vrrp_member
+        expr: >-
+          group by (instance, vip) (keepalive_vrrp_master{vip!=""})
+          or (keepalive:vrrp_member and on (instance) up{job="keepalive_py"} == 0)
+
+      - record: keepalive:vrrp_member_with_all_services
+        expr: >-
+          group by (instance) (keepalive_vrrp_has_all_services == 1)
+          or (keepalive:vrrp_member_with_all_services and on (instance) up{job="keepalive_py"} == 0)
+
+      # The nodes that have no clients, because all their services are at VRRP addresses of which they are not
+      # master. They do not page: either a partner serves, or VrrpNoMaster pages once for all.
+      - record: keepalive:standby
+        expr: keepalive:vrrp_member_with_all_services unless on (instance) keepalive_vrrp_master == 1
+
+      - alert: VrrpNoMaster
+        expr: >-
+          group by (vip) (keepalive:vrrp_member)
+          unless on (vip) (keepalive_vrrp_master + keepalive_vrrp_other_master > 0)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "no node is known to have {{ $labels.vip }}"
+          description: "Run keepalive-ctl vrrp on its nodes for the reason."
+
+      - alert: VrrpTwoMasters
+        expr: >-
+          sum by (vip) (keepalive_vrrp_master{vip!=""}) > 1
+          or max by (vip) (keepalive_vrrp_master * keepalive_vrrp_other_master) == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "more than one node has {{ $labels.vip }}"
+          description: "Run keepalive-ctl doctor on its nodes for the reason."
+
+      - alert: VrrpMasterWithFailedTracker
+        expr: >-
+          group by (vip) (keepalive_vrrp_master * keepalive_vrrp_failed_trackers > 0
+          and on (instance) keepalive_problem{kind="vrrp_tracker_failed", severity="warning"})
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "the master of {{ $labels.vip }} has a failed tracker, and no node takes over"
+          description: "Run keepalive-ctl vrrp on its nodes for the reason."
+
+      - alert: StandbyUnfit
+        expr: >-
+          keepalive:standby and on (instance)
+          (up{job="keepalive_py"} == 0 or keepalive_problem{severity="critical", kind!="vrrp_no_master"} > 0)
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the backup {{ $labels.instance }} does not respond, or could not serve"
+          description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
+
       - alert: BalancerDown
-        expr: up{job="keepalive_py"} == 0
+        expr: >-
+          up{job="keepalive_py"} == 0
+          unless on (instance) keepalive:standby
         for: 2m
         labels: {severity: page}
         annotations:
@@ -13,7 +71,9 @@ groups:
           description: "Its IPVS table still balances, but failed servers stay in it."
 
       - alert: CriticalProblem
-        expr: keepalive_problem{severity="critical"} > 0
+        expr: >-
+          keepalive_problem{severity="critical", kind!~"vrrp_(no_master|second_master|advert_refused)"} > 0
+          unless on (instance) keepalive:standby
         for: 1m
         labels: {severity: page}
         annotations:
@@ -29,7 +89,9 @@ groups:
           description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
       - alert: ServiceWithoutQuorum
-        expr: keepalive_service_quorum_up == 0 unless keepalive_service_suspended == 1
+        expr: >-
+          keepalive_service_quorum_up == 0 unless keepalive_service_suspended == 1
+          unless on (instance) keepalive:standby
         for: 1m
         labels: {severity: page}
         annotations:
@@ -37,7 +99,9 @@ groups:
           description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
 
       - alert: SorryServerInUse
-        expr: keepalive_service_sorry_server_in_use == 1
+        expr: >-
+          keepalive_service_sorry_server_in_use == 1
+          unless on (instance) keepalive:standby
         for: 1m
         labels: {severity: page}
         annotations:
@@ -47,13 +111,16 @@ groups:
         expr: >-
           count by (instance, service) (keepalive_server_up == 0)
           > on (instance, service) count by (instance, service) (keepalive_server_up) / 2
+          unless on (instance) keepalive:standby
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} servers of {{ $labels.service }} are down on {{ $labels.instance }}"
 
       - alert: FailedServersInPool
-        expr: keepalive_service_servers_kept_despite_failure > 0
+        expr: >-
+          keepalive_service_servers_kept_despite_failure > 0
+          unless on (instance) keepalive:standby
         for: 2m
         labels: {severity: page}
         annotations:
@@ -65,6 +132,7 @@ groups:
           count by (instance, service) (keepalive_server_up)
           unless on (instance, service) keepalive_server_weight > 0
           unless on (instance, service) keepalive_service_quorum_up == 0
+          unless on (instance) keepalive:standby
         for: 1m
         labels: {severity: page}
         annotations:
@@ -95,7 +163,9 @@ groups:
           description: "Run keepalive-ctl overrides for author and reason."
 
       - alert: IpvsUpdateFailed
-        expr: keepalive_ipvs_refused_steps > 0
+        expr: >-
+          keepalive_ipvs_refused_steps > 0
+          unless on (instance) keepalive:standby
         for: 2m
         labels: {severity: page}
         annotations:

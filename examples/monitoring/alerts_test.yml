@@ -129,3 +129,235 @@ tests:
           - exp_labels: {severity: ticket, instance: rs1, module: toa}
             exp_annotations:
               summary: "applications on rs1 see the balancer as their client"
+
+  - name: a pair that works raises nothing, also with notes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="unknown_keyword", severity="note"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_failed_trackers{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb2", kind="vrrp_fault", severity="note"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="ticket"})
+        eval_time: 30m
+        exp_samples: []
+
+  - name: no master pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="vrrp_no_master", severity="critical"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="vrrp_fault", severity="warning"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb2", kind="vrrp_no_master", severity="critical"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb2", kind="vrrp_fault", severity="warning"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VrrpNoMaster"}', value: 1}
+
+  - name: two nodes that do not respond page once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x3 0x37"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x3 stale"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x3 stale"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x3 stale"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x3 0x37"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x3 stale"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x3 stale"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x3 stale"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VrrpNoMaster"}', value: 1}
+
+  - name: two masters page once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="vrrp_second_master", severity="critical"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb2", kind="vrrp_advert_refused", severity="critical"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VrrpTwoMasters"}', value: 1}
+
+  - name: a second master that is not scraped pages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VrrpTwoMasters"}', value: 1}
+
+  - name: a master that is not scraped does not page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="ticket"})
+        eval_time: 30m
+        exp_samples: []
+
+  - name: a failed tracker on both nodes pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_failed_trackers{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="vrrp_tracker_failed", severity="warning"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_failed_trackers{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb2", kind="vrrp_tracker_failed", severity="warning"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VrrpMasterWithFailedTracker"}', value: 1}
+
+  - name: a failed tracker on the backup is a ticket
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_failed_trackers{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="vrrp_tracker_failed", severity="warning"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="ticket"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="Problem"}', value: 1}
+
+  - name: a node without its cable does not page while its partner serves
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_service_quorum_up{instance="lb1", service="web"}', values: "0x40"}
+      - {series: 'keepalive_service_sorry_server_in_use{instance="lb1", service="web"}', values: "1x40"}
+      - {series: 'keepalive_server_up{instance="lb1", service="web", server="a"}', values: "0x40"}
+      - {series: 'keepalive_problem{instance="lb1", kind="no_route", severity="critical"}', values: "1x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="ticket"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="StandbyUnfit"}', value: 1}
+          - {labels: '{alertname="ServerDown"}', value: 1}
+
+  - name: a dead node does not page while its partner serves
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x3 0x37"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x3 stale"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x3 stale"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x3 stale"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x3 1x37"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x3 0x37"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="ticket"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="StandbyUnfit"}', value: 1}
+
+  - name: a pool that fails pages for the master alone
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_service_quorum_up{instance="lb1", service="web"}', values: "0x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_service_quorum_up{instance="lb2", service="web"}', values: "0x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ServiceWithoutQuorum"}', value: 1}
+
+  - name: a backup with services at other addresses pages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb1"}', values: "0x40"}
+      - {series: 'keepalive_service_quorum_up{instance="lb1", service="web"}', values: "0x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "1x40"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb2", vrrp_instance="web", vip="192.0.2.10"}', values: "0x40"}
+      - {series: 'keepalive_vrrp_has_all_services{instance="lb2"}', values: "1x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="ServiceWithoutQuorum"}', value: 1}

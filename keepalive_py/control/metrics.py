@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cache
+from ipaddress import ip_address
 from typing import Any, Final
 
 from keepalive_py.aliases.metrics import CHECK_LABELS, with_former_families
@@ -101,6 +102,10 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "bgp_export_mismatches": (GAUGE, "Virtual addresses that are wrongly exported, or wrongly not exported."),
     # VRRP
     "vrrp_state": (GAUGE, "Always 1; the label has the state of the instance."),
+    "vrrp_master": (GAUGE, "Whether this node is master; the label vip has the lowest virtual address."),
+    "vrrp_other_master": (GAUGE, "Whether this node knows that another one is master of the address."),
+    "vrrp_failed_trackers": (GAUGE, "Trackers of the instance that have failed, with or without a weight."),
+    "vrrp_has_all_services": (GAUGE, "Whether all virtual servers are at addresses of VRRP."),
     "vrrp_priority": (GAUGE, "Effective priority of the instance."),
     "vrrp_refused_advert_timestamp_seconds": (GAUGE, "Time of the last advert that did not count."),
     "vrrp_adverts_total": (COUNTER, "Adverts of the instance, by direction."),
@@ -222,7 +227,9 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
     probe_metrics(out, state["probes"])
     if state["announcer"]:
         announcer_metrics(out, state["announcer"])
-    vrrp_metrics(out, state["vrrp"].get("instances", ()))
+    if instances := state["vrrp"].get("instances"):
+        out.add("vrrp_has_all_services", state["vrrp"]["has_all_services"])
+        vrrp_metrics(out, instances)
     if state["client_addresses"]:
         client_address_metrics(out, state["client_addresses"])
     for service, packets in state["refused_packets"].items():
@@ -299,6 +306,13 @@ def vrrp_metrics(out: Exposition, instances: Iterable[Json]) -> None:
         out.add("vrrp_state", 1, f"{labels},{labelled(state=each['state'].lower())}")
         if not counters:  # its first status has not arrived
             continue
+        # Prometheus renames the label `instance`, and the nodes of a pair have only the addresses in common.
+        shared = labelled(
+            vrrp_instance=each["instance"], vip=min(each["addresses"], key=ip_address, default="")
+        )
+        out.add("vrrp_master", each["state"] == "MASTER", shared)
+        out.add("vrrp_other_master", bool(each["other_master"]), shared)
+        out.add("vrrp_failed_trackers", len(each["failed_trackers"]), shared)
         out.add("vrrp_priority", each["effective_priority"], labels)
         if each["refused_advert"]:
             out.add("vrrp_refused_advert_timestamp_seconds", each["refused_advert"]["at"], labels)

@@ -68,6 +68,7 @@ from keepalive_py.observer.watch import Pools
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
 from keepalive_py.system.entropy import Deferred
+from keepalive_py.vrrp.problems import VrrpProblems
 
 __all__ = ["Assembly"]
 
@@ -96,7 +97,7 @@ class Assembly:
         """Create and connect the parts. None of them changes the host before `start`."""
         options, running, state = reloader.options, reloader.running, basic.state
         node, vrrp, event_log = basic.node, basic.vrrp, basic.event_log
-        self.components = Components()
+        self.components = Components(config=lambda: running.config)
         self.is_started = False
         self._basic = basic
         self._libraries = Deferred()
@@ -211,6 +212,7 @@ class Assembly:
             diagnosis,  # before the announcer and VRRP, which follow its verdict
             announcer,
             vrrp,
+            VrrpProblems(vrrp),
             LocalAddresses(
                 dataplane.name, state.path
             ),  # after the announcer, which withdraws while they exist

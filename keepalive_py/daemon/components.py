@@ -35,7 +35,8 @@ C = TypeVar("C", bound=Component)
 class Components:
     """Calls each component in turn. An exception of one is a problem and does not reach the others."""
 
-    def __init__(self, *components: Component) -> None:
+    def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:
+        self._config = config
         self._components = list(components)
         self._keeper = keeper.current()
 
@@ -110,7 +111,7 @@ class Components:
         return status
 
     def problems(self) -> list[Problem]:
-        """Return the problems of all components and conditions, the critical ones first."""
+        """Return the problems of all components and conditions, the worst first."""
         problems: list[Problem] = []
         for component in self:
             try:
@@ -121,7 +122,10 @@ class Components:
                 problems.append(Problem("internal_error", what, component.name, remedy="see the log"))
         listed = set(problems)
         problems += merged(each for each in self._keeper.problems() if each not in listed)
-        return sorted(problems, key=lambda problem: problem.severity is not Severity.CRITICAL)
+        expected = self._config().global_defs.expected_problems
+        return sorted(
+            (each.unless_expected(expected) for each in problems), key=lambda each: each.severity.rank
+        )
 
     async def release(self, *, keep_table: bool) -> None:
         """Release in reverse order: the control API goes first, so that no request arrives during the

@@ -34,6 +34,7 @@ class Outcome(enum.Enum):
 
     CRITICAL = "critical"
     WARNING = "warning"
+    NOTE = "note"
     UNTESTED = "untested"
     OK = "ok"
 
@@ -110,4 +111,5 @@ class Report:
 
 def first_cause(problems: Iterable[Problem]) -> Problem | None:
     """Return the first critical problem, or else the first warning."""
-    return min(problems, key=lambda problem: problem.severity is not Severity.CRITICAL, default=None)
+    counted = (problem for problem in problems if problem.severity is not Severity.NOTE)
+    return min(counted, key=lambda problem: problem.severity.rank, default=None)

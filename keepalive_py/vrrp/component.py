@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -23,7 +23,6 @@ from keepalive_py.system.process import OwnProcess
 from keepalive_py.system.python_lacks import lack_of_instance
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp import messages
-from keepalive_py.vrrp.advert_problems import advert_problems
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.handover import load_masters, save_masters
 from keepalive_py.vrrp.host import VrrpHost
@@ -32,7 +31,7 @@ from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.settings import match_routers
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 from keepalive_py.vrrp.routers.saved import match_saved
-from keepalive_py.vrrp.settings import build_settings
+from keepalive_py.vrrp.settings import build_settings, has_all_services
 from keepalive_py.vrrp.supervisor import Supervisor
 from keepalive_py.vrrp.trackers.all_trackers import AllTrackers
 
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
     from keepalive_py.health.events import Event
     from keepalive_py.health.service_state import ServiceState
 
-__all__ = ["VrrpComponent"]
+__all__ = ["InstanceView", "VrrpComponent"]
 
 STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
 INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
@@ -62,6 +61,15 @@ class VrrpOptions:
     log_detail: bool = False
     host: VrrpHost = VrrpHost()
     main_process: OwnProcess | None = None
+
+
+class InstanceView(NamedTuple):
+    """`status` is the last one of the VRRP process, and may lack fields. `unfit` is the reason, or ""."""
+
+    name: str
+    status: Mapping[str, Any]
+    is_drained: bool
+    unfit: str
 
 
 class VrrpComponent(Component):
@@ -91,6 +99,7 @@ class VrrpComponent(Component):
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
         self._lacks: dict[str, str] = {}
+        self._has_all_services = True
         self._inherited: tuple[str, ...] = ()
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
@@ -125,6 +134,7 @@ class VrrpComponent(Component):
             for name, each in config.vrrp_instances.items()
             if (lack := lack_of_instance(each, config.global_defs))
         }
+        self._has_all_services = has_all_services(config)
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
         if self._settings.is_used and self._worker is None:
@@ -201,7 +211,8 @@ class VrrpComponent(Component):
             "restarts": self._worker.process.restarts,
             "warnings": [str(problem) for problem in self._worker.problems()],
             "drained": str(self._node.drains.of(None, time.time()) or ""),
-            "instances": list(self._instances.values()),
+            "instances": [self._explained(each) for each in self._instances.values()],
+            "has_all_services": self._has_all_services,
             "groups": dict(self._groups),
         }
 
@@ -261,20 +272,22 @@ class VrrpComponent(Component):
     def problems(self) -> Iterator[Problem]:
         if self._worker is not None:
             yield from self._worker.problems()
-        for name, reason in self._unfit().items():
-            what = "is master only while no other node can forward"
-            remedy = "mend the cause; the instance returns by itself"
-            yield Problem("vrrp_unfit", what, f"vrrp_instance {name}", reason, remedy)
-        for name, addresses in self._addresses_by_instance().items():
-            status, where = self._instances.get(name, {}), f"vrrp_instance {name}"
-            faults = dict(status.get("faults", {}))
-            if self._is_drained(addresses):
-                faults.pop("yield", None)
-            if faults:
-                remedy = "mend the cause; the instance returns by itself"
-                yield Problem("vrrp_fault", "cannot become master", where, "; ".join(faults.values()), remedy)
-            yield from advert_problems(status, where)
         yield from self._notifications.problems()
+
+    def views(self) -> Iterator[InstanceView]:
+        unfit = self._unfit()
+        for name, addresses in self._addresses_by_instance().items():
+            status = self._explained(self._instances.get(name, {}))
+            yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""))
+
+    def _explained(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Add why scripts fail, which only this process knows."""
+        if not (failed := status.get("failed_trackers")):
+            return status
+        return {
+            **status,
+            "failed_trackers": {key: self._trackers.explain(key, failed[key]) for key in failed},
+        }
 
     def _addresses_by_instance(self, *, only_tracked: bool = False) -> dict[str, list[Address]]:
         return {
@@ -400,7 +413,8 @@ class VrrpComponent(Component):
         name, state = change.instance, change.state
         known = self._instances.get(name, {"instance": name})
         self._instances[name] = {
-            **known, "state": state, "reason": change.reason, "changed_at": round(time.time(), 3)
+            **known, "state": state, "reason": change.reason, "changed_at": round(time.time(), 3),
+            "other_master": None,
         }  # fmt: skip
         detail = f" ({change.detail})" if change.detail else ""
         self._event_log.record(

@@ -238,3 +238,20 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
     for interface in dict.fromkeys(needed):
         if interface and interface != instance.interface:
             yield Tracked("interface", interface)
+
+
+def has_all_services(config: Config) -> bool:
+    """Tell whether clients reach the virtual servers only at addresses of VRRP, so that a backup has none."""
+    instances = config.vrrp_instances.values()
+    moving = {
+        line.address for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses)
+    }
+    groups = {vs.group for vs in config.virtual_servers}
+    ranges = (
+        each.addresses for name, group in config.groups.items() if name in groups for each in group.members
+    )
+    return (
+        bool(moving)
+        and all(vs.endpoint is None or vs.endpoint.address in moving for vs in config.virtual_servers)
+        and all(each is None or {each.first, each.last} <= moving for each in ranges)
+    )

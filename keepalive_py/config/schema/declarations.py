@@ -407,14 +407,15 @@ class Draft:
         exit_class: ExitClass | None = ExitClass.GENERAL,
         loses: bool | None = None,
         may_recur: bool = False,
+        at: Span | None = None,
     ) -> None:
-        """Add a diagnostic at the line that set `field`, or at the block's own line."""
+        """Add a diagnostic `at` a line, at the line that set `field`, or at the block's own line."""
         self.diagnostics.add(
             Diagnostic(
                 severity=severity,
                 code=code,
                 summary=summary,
-                subject=self.written.get(field, self.where),
+                subject=at or self.written.get(field, self.where),
                 context=self.where,
                 context_title=self.title,
                 notes=notes,

@@ -114,7 +114,7 @@ function line(note, open) {
 function* troubles() {
   for (const { severity, what, where, evidence, remedy } of store.summary.problems || []) {
     const title = where ? `${where}: ${what}` : what.charAt(0).toUpperCase() + what.slice(1);
-    yield { state: severity === "critical" ? "bad" : "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true };
+    yield { state: { critical: "bad", note: "off" }[severity] || "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true };
   }
   for (const service of store.services) {
     if (service.state === "bad") yield { state: "bad", title: service.where, text: [describeState(service), counts(service.servers)].filter(Boolean).join(": "), service: service.name, more: age(store.at - service.changed_at) };

@@ -14,7 +14,7 @@ from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
-from keepalive_py.problem import Problem, merged
+from keepalive_py.problem import Problem, Severity, merged
 
 __all__ = ["IgnoredSettings"]
 
@@ -22,6 +22,7 @@ MAX_PROBLEMS: Final = 20  # of each kind
 KINDS: Final = {  # codes of diagnostics, by the kind of problem
     "not_implemented": ("not-implemented", "group-family"),
     "unknown_keyword": ("unknown-keyword", "unknown-block"),
+    "vrrp_wrong_peer": ("peer-is-virtual",),
 }
 
 
@@ -79,7 +80,9 @@ def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]
     for each in islice(first.values(), MAX_PROBLEMS):
         effect, _, advice = next(iter(each.notes), "").partition(": ")
         remedy = advice or each.label or "correct or remove the line"
-        yield Problem(kind, each.summary, _place(each.subject), effect, remedy)
+        is_free = each.code == "unknown-keyword" and not (each.is_loss or each.replacement)
+        severity = Severity.NOTE if is_free else Severity.WARNING
+        yield Problem(kind, each.summary, _place(each.subject), effect, remedy, severity)
 
 
 def _place(span: Span | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -9,6 +10,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
 from keepalive_py.dataclasses import replace
+from keepalive_py.errors import WireError
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.system.log import LogOnce
@@ -20,7 +22,7 @@ from keepalive_py.vrrp.protocol.checks import Packet
 from keepalive_py.vrrp.protocol.settings import Authentication, RouterSettings
 from keepalive_py.vrrp.protocol.states import RefusedAdvert, RouterState
 from keepalive_py.vrrp.routers.port import Port
-from keepalive_py.wire.vrrp import AH_LENGTH, PROTOCOL_AH, PROTOCOL_VRRP
+from keepalive_py.wire.vrrp import AH_LENGTH, PROTOCOL_AH, PROTOCOL_VRRP, decode
 from keepalive_py.wire.vrrp_hmac import TRAILER_LENGTH
 
 __all__ = ["AdvertExchange"]
@@ -118,6 +120,7 @@ class AdvertExchange:
             return None
         port = ports[0] if len(ports) == 1 else max(ports, key=lambda each: _likeness(each, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
+            _note_master(port, packet.content[AH_LENGTH * (endpoint.protocol == PROTOCOL_AH) :], now)
             return None
         accepted = self._read_advert(port, packet)
         if accepted is not None:
@@ -142,6 +145,8 @@ class AdvertExchange:
         if router.state is RouterState.BACKUP or router.state is RouterState.MASTER:
             router.on_advert(advert.priority, advert.source, advert.interval, now)
             advert.port.schedule()
+        elif advert.priority:
+            advert.port.heard_until = now + advert.port.time_to_replace(advert.interval)
 
     def _read_advert(self, port: Port, packet: Packet) -> Accepted | None:
         """Check a packet. Refused ones do not keep a backup from taking over, so say why."""
@@ -155,7 +160,8 @@ class AdvertExchange:
                 counters = router.statistics
                 setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
             port.refused = {
-                "address": str(packet.source), "reason": str(refused), "at": round(time.time(), 3)
+                "address": str(packet.source), "reason": str(refused), "at": round(time.time(), 3),
+                "has_our_address": _likeness(port, packet)[1],
             }  # fmt: skip
             if self._logged.is_new((router.settings.name, str(refused))):
                 router.host.log(router, str(refused))
@@ -184,6 +190,17 @@ class AdvertExchange:
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
         interval = advert.interval / (1 if advert.version == 2 else 100)
         return Accepted(port, advert.priority, packet.source, interval)
+
+
+def _note_master(port: Port, content: bytes, now: float) -> None:
+    """A router that takes no part only wants to know whether another node has its addresses."""
+    own = port.router.settings.addresses
+    with contextlib.suppress(WireError):
+        advert = decode(content, 4 if port.router.settings.family is Family.INET else 6)
+        if advert.priority and not (own and set(own).isdisjoint(advert.addresses)):
+            port.heard_until = now + port.time_to_replace(
+                advert.interval / (1 if advert.version == 2 else 100)
+            )
 
 
 def _likeness(port: Port, packet: Packet) -> tuple[bool, bool]:

@@ -21,13 +21,15 @@ class Effect:
     priority: int
     faults: Mapping[str, str]
     awaited: tuple[TrackedObject, ...]
-    total: int = 0  # the priority before it is limited
+    total: int  # the priority before it is limited
+    failed: Mapping[str, str]  # the faults, and the objects that have failed and only cost priority
 
 
 def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | None]) -> Effect:
     """Combine all trackers. The value of an object is 1 (good), 0 (bad), the number of a file, or None before
     its first result."""
     total, faults, awaited = settings.priority, dict[str, str](), []
+    failed = {}
     for tracked in settings.trackers:
         value = values.get((tracked.kind, tracked.name))
         if value is None:
@@ -36,10 +38,12 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
         elif _is_fault(tracked, value):
             faults[f"{tracked.kind} {tracked.name}"] = _describe(tracked, value)
         else:
-            total += _contribution(tracked, value)
+            total += (amount := _contribution(tracked, value))
+            if amount < 0 if tracked.kind == "file" else bool(value) == tracked.reverse:
+                failed[f"{tracked.kind} {tracked.name}"] = _describe(tracked, value)
     if settings.is_owner:
-        return Effect(OWNER_PRIORITY, faults, tuple(awaited), OWNER_PRIORITY)
-    return Effect(min(max(total, 1), OWNER_PRIORITY - 1), faults, tuple(awaited), total)
+        return Effect(OWNER_PRIORITY, faults, tuple(awaited), OWNER_PRIORITY, faults | failed)
+    return Effect(min(max(total, 1), OWNER_PRIORITY - 1), faults, tuple(awaited), total, faults | failed)
 
 
 def _is_fault(tracked: Tracked, value: int) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Mapping
 
@@ -74,6 +75,7 @@ class RouterHost:
     def on_state(self, router: VirtualRouter, reason: Reason, detail: str) -> None:
         port = self._ports[router.settings.name]
         port.changed_at = time.time()
+        port.listens_since = max(port.listens_since, asyncio.get_running_loop().time())
         port.reason = reason.value + (f" ({detail})" if detail else "")
         is_first = reason is Reason.START and router.state is not RouterState.MASTER
         first = " (init)" if is_first else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
@@ -49,6 +49,9 @@ class Port:
         self.stranger: dict[str, Any] = {}  # the last advert that had none of our addresses
         self.send_errors: list[str] = []  # of the last own advert
         self.socket_problem = ""
+        self.failed_trackers: Mapping[str, str] = {}
+        self.listens_since = math.inf  # in this state, with a link and a socket for the adverts of others
+        self.heard_until = -math.inf  # for how long the last advert in FAULT or INIT shows a master
         self.last_advert: object = None
         self._attempts: dict[str, log.attempt] = {}
         self._read_adverts = read_adverts
@@ -68,6 +71,10 @@ class Port:
     @property
     def is_started(self) -> bool:
         return self.router.state is not RouterState.INIT
+
+    def time_to_replace(self, interval: float = 0.0) -> float:
+        """Return the time in which another node would advertise, or take over. `interval` is that node's."""
+        return (self.router.settings.down_timer_adverts + 2) * max(interval, self.router.offer_step) + 1
 
     def depends_on(self, interface: str) -> bool:
         """Tell whether the state of an interface can matter to the router."""

@@ -27,7 +27,7 @@ from keepalive_py.vrrp.adverts.sockets import OpenSocket
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.groups import SyncGroup, group_state
 from keepalive_py.vrrp.protocol.settings import RouterSettings, match_routers
-from keepalive_py.vrrp.protocol.states import Reason, RouterState
+from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
 from keepalive_py.vrrp.protocol.trackers import Effect, TrackedObject, effect_of
 from keepalive_py.vrrp.routers.host import RouterHost
 from keepalive_py.vrrp.routers.link_states import LinkStates
@@ -37,6 +37,7 @@ from keepalive_py.vrrp.routers.saved import Saved, export_port, match_saved, res
 __all__ = ["STATES", "Speaker"]
 
 HOST_FAULTS: Final = ("interface", "address", "socket", "host")  # the beginnings of their keys
+DEAF_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))  # with them no advert arrives
 LAST_PRIORITY: Final = 1
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 STATES: Final = "the states of VRRP"  # the place of an exception that no single instance has
@@ -248,6 +249,8 @@ class Speaker:
         effects = [(port, self.effect_on(port)) for port in ports]
         for port, effect in effects:  # all first, so that a group stays in FAULT from one cause to the next
             port.router.faults = self._faults(port, effect)
+            port.failed_trackers = effect.failed
+            port.listens_since = min(port.listens_since, now) if self._can_hear(port) else NEVER
             port.router.set_unfit(port.router.settings.name in self.unfit, now)
         for port, effect in effects:
             port.router.follow_faults(now)
@@ -260,6 +263,10 @@ class Speaker:
         if now < self.starts_at:
             self._look_at(self.starts_at)
         self._start_when_due()
+
+    def _can_hear(self, port: Port) -> bool:
+        interface = port.router.settings.interface
+        return DEAF_FAULTS.isdisjoint(port.router.faults) and (not interface or self.links.is_up(interface))
 
     def _faults(self, port: Port, effect: Effect) -> dict[str, str]:
         faults = {

@@ -19,10 +19,10 @@ __all__ = ["describe_instances", "details", "links", "set_routes"]
 
 def describe_instances(speaker: Speaker, now: float) -> dict[str, Mapping[str, Any]]:
     """Return all instances by name. `now` is the time of the event loop."""
-    return {name: describe(port, now) for name, port in speaker.ports.items()}
+    return {name: describe(port, now, speaker.starts_at) for name, port in speaker.ports.items()}
 
 
-def describe(port: Port, now: float) -> Mapping[str, Any]:
+def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
     router = port.router
     settings = router.settings
     return {
@@ -44,12 +44,30 @@ def describe(port: Port, now: float) -> Mapping[str, Any]:
         "addresses": [str(address) for address in settings.addresses],
         "group": getattr(router.group, "name", None),
         "faults": dict(router.faults),
+        "failed_trackers": dict(port.failed_trackers),
+        "other_master": is_other_master(port, now, starts_at),
         "refused_advert": port.refused or None,
         "foreign_advert": port.stranger or None,
         "second_master": router.as_master.rival.evidence(now) or None,
         "send_errors": port.send_errors if router.state is RouterState.MASTER else [],
         "statistics": {name: getattr(router.statistics, name) for name in Statistics.__slots__},
     }
+
+
+def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
+    """Tell whether another node has the addresses. None: this node cannot know, or not yet."""
+    router, patience = port.router, port.time_to_replace()
+    if router.state is RouterState.MASTER:
+        is_refused = port.refused.get("has_our_address") and time.time() - port.refused["at"] < patience
+        return bool(is_refused or router.as_master.rival.evidence(now))
+    if router.state is RouterState.BACKUP:
+        master = router.as_backup.master
+        if router.as_backup.wants_master:  # it waits for its group
+            return False if now > port.listens_since + 2 * patience else None
+        return None if master is None else port.stranger.get("address") != str(master)
+    if now < port.heard_until:
+        return True
+    return False if now > max(port.listens_since, starts_at) + patience else None
 
 
 def next_timer(router: VirtualRouter, now: float) -> float | None:

@@ -15,7 +15,7 @@ from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 from keepalive_py.vrrp.trackers.processes import ProcessTrackers
-from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
+from keepalive_py.vrrp.trackers.scripts import BAD, ScriptTrackers
 
 if TYPE_CHECKING:
     from keepalive_py.bfd.component import BfdChecks
@@ -125,6 +125,12 @@ class AllTrackers:
 
     def running_scripts(self) -> frozenset[str]:
         return frozenset(name for name, run in self._scripts.runs.items() if run.is_running)
+
+    def explain(self, tracker: str, text: str) -> str:
+        """Return the text about a failed tracker, with the last failure if it is a script."""
+        kind, _, name = tracker.partition(" ")
+        run = self._scripts.runs.get(name) if kind == "script" else None
+        return f"{text}: {run.failure}" if run is not None and run.failure and run.value == BAD else text
 
     def on_tick(self) -> None:
         """Look for first results that caused no event."""

@@ -15,7 +15,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 
-__all__ = ["ScriptTrackers"]
+__all__ = ["BAD", "ScriptTrackers"]
 
 GOOD, BAD = 1, 0
 OnValue = Callable[[str, int], None]
@@ -30,6 +30,7 @@ class ScriptRun:
         self.on_value = on_value
         self.value: int | None = BAD if script.init_fail else None
         self.result = ""
+        self.failure = ""  # why its last failed run has failed
         self._has_result = False
         self._streak = 0
         self._status = 0
@@ -88,6 +89,8 @@ class ScriptRun:
             self._status = outcome.status or 0
             log.info(f"Script `{self.script.name}` now returning {outcome.status}")
         is_good, text = describe(outcome)
+        if not is_good:
+            self.failure = text.removeprefix("failed (").removesuffix(")").replace("timed_out", "timed out")
         self._count(is_good, text)
 
     def _count(self, is_good: bool, text: str) -> None:
@@ -144,7 +147,7 @@ class ScriptTrackers:
             run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value)
             if name in stopped:
                 run.continue_with(stopped[name].value, has_result=bool(stopped[name].result))
-                run.result = stopped[name].result
+                run.result, run.failure = stopped[name].result, stopped[name].failure
             elif inherited and name in inherited:
                 run.continue_with(inherited[name], has_result=True)
             if run.value is not None:

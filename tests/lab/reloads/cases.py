@@ -30,6 +30,7 @@ AT_START = "it acts during the start"
 WITHOUT_CASE = {
     "toa/module": "modules and the program of a real server belong to the whole kernel, not to a namespace",
     "virtual_server/persistence_engine": "neither the nftables dataplane nor the test kernel has one",
+    "global_defs/expected_problem": "it only changes the status, which no law reads; see tests/unit/vrrp",
     "global_defs/expected_sessions": "the size of connection tracking belongs to the whole kernel",
     **{
         f"virtual_server/real_server/{kind}_CHECK": "each reload starts their workers anew; see tests/checks"

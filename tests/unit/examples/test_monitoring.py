@@ -27,6 +27,13 @@ SELECTOR = re.compile(r"(?<!\")\b((?:keepalive|process)_\w+)(?:\{([^}]*)\})?")
 GROUPING = re.compile(r"\b(?:by|on) \(([^)]*)\)")
 
 CONFIG = """
+vrrp_instance web {
+ interface eth0
+ virtual_router_id 7
+ virtual_ipaddress {
+  192.0.2.77
+ }
+}
 bgp_announcer {
  prefix 192.0.2.0/24
  uplink left {
@@ -57,6 +64,7 @@ async def exported(mock_daemon: StartDaemon) -> Exported:
     lb = await mock_daemon(CONFIG)
     await lb.balancer.overrides.put(Override(action=Action.DRAIN, server="10.0.0.1", by="me"))
     await lb.advance(60)
+    await lb.runtime.backend.refresh()
     text = b"".join(await lb.runtime.backend.metrics()).decode()
     found = {name: set(labels) for name, labels in NOT_IN_MEMORY.items()}
     for name, inside in re.findall(r"^(\w+)(?:\{(.*)\})? \S+$", text, re.MULTILINE):

@@ -138,7 +138,7 @@ def vrrp_state(counts: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def problem_lines(problem: Problem, paint: Colorizer) -> Iterator[str]:
-    colour = "red" if problem.severity is Severity.CRITICAL else "yellow"
+    colour = {Severity.CRITICAL: "red", Severity.WARNING: "yellow", Severity.NOTE: "blue"}[problem.severity]
     yield paint(colour, f"{problem.severity.value:<11}") + printable(str(problem))
     if problem.remedy:
         yield f"{'':<11}remedy: {printable(problem.remedy)}"

@@ -58,12 +58,12 @@ def cells(row: Row) -> Sequence[Cell]:
 
 
 def problems(reply: Mapping[str, Any]) -> Iterator[str]:
-    """Yield what needs attention: faults, and adverts of another node that do not count."""
+    """Yield what needs attention: faults, failed trackers, and adverts of another node that do not count."""
     yield from (f"Warning: {text}" for text in reply.get("warnings", ()))
     if reply["drained"]:
         yield f"This node is {reply['drained']}"
     for row in reply["instances"]:
-        for name, fault in row.get("faults", {}).items():
+        for name, fault in (row.get("faults", {}) | row.get("failed_trackers", {})).items():
             if name != "yield":  # the drain, which is above
                 yield f"{row['instance']}: {fault}"
         refused = row.get("refused_advert")

@@ -12,6 +12,8 @@ from keepalive_py.config.schema.declarations import (
     Custom,
     Draft,
     Keyword,
+    Kind,
+    MissingValue,
     OnMissingValue,
     extra_keyword,
     keyword,
@@ -32,6 +34,22 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Endpoint
 
 __all__ = ["Mail", "NotificationSettings", "NotifyFifo"]
+
+
+@dataclass(frozen=True, slots=True)
+class ExpectedProblem(Kind):
+    name: str = "kind [place ...]"
+
+    def parse(self, line: LogicalLine) -> tuple[str, ...]:
+        kind = line.text(1)
+        if kind is None:
+            raise MissingValue(line.keyword, "the kind of a problem")
+        if not (kind.isidentifier() and kind.islower()):
+            raise BadValue(f"`{kind}` is not the kind of a problem", expected="a word such as vrrp_fault")
+        return tuple(line.texts[1:])
+
+    def write(self, value: tuple[str, ...]) -> str:
+        return " ".join(map(words_of, value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +185,15 @@ class NotificationSettings:
         on_missing=OnMissingValue.ERROR,
         default_text="the host name",
         doc="Name of this host in mails.",
+    )
+    expected_problems: tuple[tuple[str, ...], ...] = keyword(
+        "expected_problem",
+        ExpectedProblem(),
+        default=(),
+        repeated=True,
+        since="ours",
+        on_missing=OnMissingValue.ERROR,
+        doc="Show problems of this kind as notes; with places, such as instances, only those.",
     )
     mail: Mail = Mail()
     smtp_alert: bool | None = keyword(

@@ -11,11 +11,12 @@ from ipaddress import ip_network
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.options import SCOPES, OptionReader, to_number
+from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.dropped_text import is_remark
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Family, parse_address
 
 __all__ = ["AddressLine", "VirtualAddress"]
@@ -49,6 +50,7 @@ class VirtualAddress:
     use_vmac: bool = False  # on a VMAC on `interface`
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
+    where: Span | None = field(default=None, compare=False, repr=False)  # until its instance is read
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,8 @@ class AddressLine(Kind):
         values: dict[str, Any] = {}
         if address.version == 6 and length == address.max_prefixlen:
             values["preferred_lifetime"] = 0  # as keepalived: not a source of connections
+        if not self.is_static:
+            values["where"] = line.span
         flags = set()
         while options.advance():
             if options.word in FLAGS:

@@ -53,7 +53,7 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address, Family, family_of
 
 __all__ = ["Ipvlan", "VirtualMac", "VrrpInstance"]
@@ -64,6 +64,10 @@ ADDRESS_LINES: Final = Lines(AddressLine(), list_of)
 DEFAULT_PRIORITY: Final = 100
 COUNT: Final = Integer(1, 2**31 - 1, lenient=True, clamp=True)
 DELAY: Final = Integer(0, 4294, lenient=True)
+FAMILY_ADVICE: Final = {
+    "virtual_addresses": "an advert has one family: move the line to virtual_ipaddress_excluded",
+    "unicast_peers": "an advert has one family: write the peer's address of that family",
+}
 UNICAST_KEYWORDS: Final = (
     "unicast_src_ip",
     "unicast_peers",
@@ -510,6 +514,9 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         values["accept"] = not values.get("no_accept", False)
         _set_family(draft)
         _drop_duplicates(draft)
+        _check_peers(draft)
+        for name in values.keys() & {"virtual_addresses", "excluded_addresses", "unicast_peers"}:
+            values[name] = [replace(entry, where=None) for entry in values[name]]  # to save memory
         check_authentication(draft)
         _check_tracking(draft)
         if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
@@ -534,7 +541,7 @@ def _set_family(draft: Draft) -> None:
             if family_of(entry.address) is not values["family"]:
                 draft.report(
                     "wrong-family", f"{entry.address} has another family than the instance: it is left out",
-                    field=name,
+                    FAMILY_ADVICE[name], field=name, at=entry.where,
                 )  # fmt: skip
         if name in values:
             values[name] = [entry for entry in values[name] if family_of(entry.address) is values["family"]]
@@ -547,9 +554,23 @@ def _drop_duplicates(draft: Draft) -> None:
         for entry in draft.values.get(name, ()):
             if kept.setdefault(entry.address, entry) is not entry:
                 text = f"{entry.address} is there twice: remove the second line, which is ignored"
-                draft.report("duplicate-address", text, field=name, severity=Severity.WARNING)
+                draft.report("duplicate-address", text, field=name, severity=Severity.WARNING, at=entry.where)
         if kept:
             draft.values[name] = list(kept.values())
+
+
+def _check_peers(draft: Draft) -> None:
+    values = draft.values
+    virtual = {
+        each.address for each in (*values.get("virtual_addresses", ()), *values.get("excluded_addresses", ()))
+    }
+    for peer in values.get("unicast_peers", ()):
+        if peer.address in virtual:
+            draft.report(
+                "peer-is-virtual", f"the unicast_peer {peer.address} is a virtual address of the instance",
+                "a master sends these adverts to itself: write the other node's own address",
+                severity=Severity.WARNING, exit_class=None, at=peer.where,
+            )  # fmt: skip
 
 
 def _check_tracking(draft: Draft) -> None:

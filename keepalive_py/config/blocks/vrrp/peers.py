@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.dropped_text import is_remark
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, used_as
 from keepalive_py.config.schema.value_types import Integer, read_address
-from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address
 
 __all__ = ["PeerLine", "UnicastPeer"]
@@ -19,6 +20,7 @@ class UnicastPeer:
     address: Address
     min_ttl: int | None = None
     max_ttl: int | None = None
+    where: Span | None = field(default=None, compare=False, repr=False)  # until its instance is read
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +32,7 @@ class PeerLine(Kind):
     def parse(self, line: LogicalLine) -> UnicastPeer:
         with used_as(lambda address: self._with_options(UnicastPeer(address), line.texts)):
             address = read_address(line.keyword, 0)
-        return self._with_options(UnicastPeer(address), line.texts)
+        return self._with_options(UnicastPeer(address, where=line.span), line.texts)
 
     def _with_options(self, peer: UnicastPeer, words: list[str]) -> UnicastPeer:
         """As in keepalived, the peer stays in spite of an invalid option."""

@@ -1,0 +1,92 @@
+"""The problems of VRRP instances. Their severity follows the clients: no master and two masters are critical,
+and a node that is out while its partner serves is a warning."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from keepalive_py.component import Component
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.vrrp.component import InstanceView, VrrpComponent
+
+__all__ = ["VrrpProblems"]
+
+REFUSAL_TIME: Final = 30.0  # s for which a refused or foreign advert is a problem
+RETURNS: Final = "mend the cause; the instance returns by itself"
+ANOTHER_ID: Final = "choose another virtual_router_id on all nodes"
+
+
+class VrrpProblems(Component):
+    name = "vrrp instances"
+
+    def __init__(self, vrrp: VrrpComponent) -> None:
+        self._vrrp = vrrp
+
+    def problems(self) -> Iterator[Problem]:
+        for view in self._vrrp.views():
+            where = f"vrrp_instance {view.name}"
+            yield from _of_state(view, where)
+            yield from _of_adverts(view.status, where)
+
+
+def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
+    status, failed = view.status, view.status.get("failed_trackers", {})
+    faults = {key: failed.get(key, text) for key, text in status.get("faults", {}).items()}
+    if status.get("other_master") is False and status["state"] != "MASTER" and not _follows_stranger(status):
+        what = "no node is master, so its addresses are nowhere"
+        waits = f"it waits for its group {status['group']}" if status["group"] else "it waits for a tracker"
+        evidence = f"no advert arrives, and on this node: {'; '.join(faults.values()) or waits}"
+        remedy = "mend the cause on one node; keepalive-ctl vrrp shows it"
+        yield Problem("vrrp_no_master", what, where, evidence, remedy, Severity.CRITICAL)
+    if view.unfit:
+        yield Problem(
+            "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, RETURNS
+        )
+    if causes := [text for key, text in faults.items() if key != "yield" or not view.is_drained]:
+        yield Problem("vrrp_fault", "cannot become master", where, "; ".join(causes), RETURNS)
+    if weighted := [text for key, text in failed.items() if key not in faults]:
+        what = "a tracker has failed"
+        what += ", and this node is master all the same" if status["state"] == "MASTER" else ""
+        evidence = f"{'; '.join(weighted)}; the priority is {status['effective_priority']}"
+        remedy = "mend what it tracks; the priority returns by itself"
+        yield Problem("vrrp_tracker_failed", what, where, evidence, remedy)
+
+
+def _follows_stranger(status: Mapping[str, Any]) -> bool:
+    foreign = status.get("foreign_advert")
+    return bool(foreign and status["state"] == "BACKUP" and foreign["address"] == status["master"])
+
+
+def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
+    refused, foreign = status.get("refused_advert"), status.get("foreign_advert")
+    is_split = status.get("state") == "MASTER" and bool(status.get("other_master"))
+    is_refusing = refused and time.time() - refused["at"] < REFUSAL_TIME
+    if refused and is_refusing:
+        evidence = f"from {refused['address']}: {refused['reason']}"
+        if not refused["has_our_address"]:
+            what = "refuses adverts with its virtual_router_id and other addresses"
+            remedy = f"if they are those of another cluster, {ANOTHER_ID}"
+            yield Problem("vrrp_advert_refused", what, where, evidence, remedy)
+        else:
+            what = f"refuses adverts, so there {'are' if is_split else 'may be'} two masters"
+            remedy = "give the instance the same settings on all nodes"
+            severity = Severity.CRITICAL if is_split else Severity.WARNING
+            yield Problem("vrrp_advert_refused", what, where, evidence, remedy, severity)
+    if (rival := status.get("second_master")) and not (
+        refused and is_refusing and refused["has_our_address"]
+    ):
+        remedy = "find the cause with keepalive-ctl doctor, on both nodes"
+        yield Problem(
+            "vrrp_second_master", "another node is master too", where, rival, remedy, Severity.CRITICAL
+        )
+    if foreign and time.time() - foreign["at"] < REFUSAL_TIME:
+        what = "another cluster uses its virtual_router_id, so only one of both has a master"
+        evidence = f"{foreign['address']} advertises {foreign['virtual_address']}, and none of our addresses"
+        severity = Severity.CRITICAL if _follows_stranger(status) else Severity.WARNING
+        yield Problem("vrrp_foreign_router", what, where, evidence, ANOTHER_ID, severity)
+    if errors := status.get("send_errors"):
+        what = "cannot send adverts, so there may be two masters"
+        remedy = "let IP protocol 112 out of this node, and check the route to each peer"
+        yield Problem("vrrp_advert_not_sent", what, where, "; ".join(errors), remedy)
