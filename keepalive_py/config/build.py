@@ -19,6 +19,7 @@ from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.blocks.virtual_server import Service, VirtualServer
 from keepalive_py.config.blocks.virtual_server_rules import BuildContext, build_virtual_server
 from keepalive_py.config.blocks.vrrp.common import join_blocks
+from keepalive_py.config.blocks.vrrp.script import NO_TRACKERS, TrackScript
 from keepalive_py.config.extensions import EXTRA_BLOCKS
 from keepalive_py.config.keywords import clients
 from keepalive_py.config.keywords.forwarding import Forwarding
@@ -149,7 +150,14 @@ def language(registry: Registry) -> Language:
     """Return all blocks and keywords, with the checkers of `registry` and the extensions."""
     checks = {kind: partial(_check_keyword, registry, kind) for kind in registry}
     extras = {name: partial(_extra_keyword, name) for name in EXTRA_BLOCKS}
-    return Language(Config, {RealServer: checks, Config: extras})
+    trackers = {
+        kind: partial(_tracker_keyword, registry, kind) for kind in registry if kind not in NO_TRACKERS
+    }
+    return Language(Config, {RealServer: checks, TrackScript: trackers, Config: extras})
+
+
+def _tracker_keyword(registry: Registry, kind: str) -> Keyword:
+    return replace(_check_keyword(registry, kind), since="ours", doc="A check in place of `script`.")
 
 
 def _check_keyword(registry: Registry, kind: str) -> Keyword:

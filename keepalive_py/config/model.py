@@ -9,7 +9,7 @@ Each block's class is in the file of that block, and can be imported from here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import ClassVar
 
 from keepalive_py.config.blocks.access_lists import ALLOW, CLIENT_LINES, DENY, AccessList
@@ -159,4 +159,12 @@ class Config:
     files: tuple[str, ...] = field(default=(), compare=False)
 
     def has_python_checks(self) -> bool:
-        return any(vs.has_python_checks for vs in self.virtual_servers)
+        is_tracked = any(check.IN_WORKER for check in self.tracked_checks())
+        return is_tracked or any(vs.has_python_checks for vs in self.virtual_servers)
+
+    def tracked_checks(self) -> list[NetworkCheckConfig]:
+        return [check for script in self.vrrp_scripts.values() for check in script.checks]
+
+    def all_checks(self) -> Iterator[CheckConfig]:
+        yield from (check for vs in self.virtual_servers for rs in vs.real_servers for check in rs.checks)
+        yield from self.tracked_checks()

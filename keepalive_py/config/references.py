@@ -41,7 +41,7 @@ def references(config: Config) -> Iterator[Reference]:
         yield Reference("file", file.path, user, file.where, is_optional=file.init_value is not None)
     for block in (config.ssl, *(each for blocks in config.extensions.values() for each in blocks)):
         yield from _declared(block) if block else ()
-    for check in (each for vs in config.virtual_servers for rs in vs.real_servers for each in rs.checks):
+    for check in config.all_checks():
         yield from _declared(check)
     if "dpvs" not in config.extensions and config.global_defs.net_namespace_ipvs is None:
         yield from _of_dataplane(config)

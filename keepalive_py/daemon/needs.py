@@ -33,6 +33,7 @@ def is_vrrp_only(config: Config, options: Options) -> bool:
             getattr(settings, field.name) != getattr(defaults, field.name)
             for field in (*fields(IpvsSettings), *fields(MonitoringSettings))
         )
+        or config.tracked_checks()
         or settings.net_namespace_ipvs is not None
         or any(each.sync_daemon_interface for each in config.vrrp_instances.values())
         or options.dataplane != "auto"

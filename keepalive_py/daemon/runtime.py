@@ -169,7 +169,7 @@ class DaemonRuntime:
             host,
             self.keeper.process,
         )
-        vrrp = VrrpComponent(self.event_log, notifier, engine.launcher, vrrp_options, node)
+        vrrp = VrrpComponent(self.event_log, notifier, engine, vrrp_options, node)
         node.holders.append(vrrp)
         return BasicParts(
             started_at=self.started_at,

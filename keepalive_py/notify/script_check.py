@@ -107,7 +107,7 @@ class ScriptChecker:
         scripts = {
             name: replace_fields(tracker, script=script)
             for name, tracker in config.vrrp_scripts.items()
-            if (script := self.track_script(name, tracker.script)) is not None
+            if (script := tracker.script and self.track_script(name, tracker.script)) or tracker.checks
         }
         self.wrong |= bool(config.vrrp_instances) and len(scripts) < len(config.vrrp_scripts)
         return {

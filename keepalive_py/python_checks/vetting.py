@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 import stat
 from functools import cache
-from typing import Final
+from typing import Final, TypeVar
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option, RunsAs
 from keepalive_py.config.blocks.check import CheckConfig
+from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.language.source import MAX_FILE_BYTES
@@ -29,6 +30,8 @@ __all__ = ["read_option", "unattended", "vet"]
 MAX_OPTION_BYTES: Final = 65536
 UNPRIVILEGED_USER: Final = "nobody"
 
+Checked = TypeVar("Checked", RealServer, TrackScript)
+
 
 class CannotRun(Exception):
     """The text says why, and what helps."""
@@ -42,12 +45,13 @@ def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
     assert config is not None
     vetting = _Vetting(config, running)
     services = tuple(
-        replace_fields(vs, real_servers=map_values(vs.real_servers, vetting.real_server))
+        replace_fields(vs, real_servers=map_values(vs.real_servers, vetting.with_checks))
         for vs in config.virtual_servers
     )
+    scripts = {name: vetting.with_checks(script) for name, script in config.vrrp_scripts.items()}
     return replace(
         loaded,
-        config=replace(config, virtual_servers=services),
+        config=replace(config, virtual_servers=services, vrrp_scripts=scripts),
         diagnostics=(*loaded.diagnostics, *vetting.diagnostics.values()),
         watched=(*loaded.watched, *sorted(map(escaped, vetting.files))),
     )
@@ -59,7 +63,7 @@ def unattended(runs_as: RunsAs) -> RunsAs:
 
 
 def _running_functions(config: Config) -> set[tuple[RunsAs | None, Function]]:
-    checks = (check for vs in config.virtual_servers for rs in vs.real_servers for check in rs.checks)
+    checks = config.all_checks()
     return {(check.runs_as, check.function()) for check in checks if isinstance(check, CalledCheck)}
 
 
@@ -93,8 +97,9 @@ class _Vetting:
         self._read_file = cache(_read_file)
         self._find_account = cache(self._look_up_account)
 
-    def real_server(self, rs: RealServer) -> RealServer:
-        return replace_fields(rs, checks=map_values(rs.checks, self._check))
+    def with_checks(self, block: Checked) -> Checked:
+        checks: tuple[CheckConfig, ...] = block.checks
+        return replace_fields(block, checks=map_values(checks, self._check))
 
     def _check(self, check: CheckConfig) -> CheckConfig:
         if not isinstance(check, CalledCheck):

@@ -41,8 +41,7 @@ Assignment = dict[Key, Supervisor]
 
 
 def checks_of(config: Config) -> Iterator[CalledCheck]:
-    servers = (server for service in config.virtual_servers for server in service.real_servers)
-    return (check for server in servers for check in server.checks if isinstance(check, CalledCheck))
+    return (check for check in config.all_checks() if isinstance(check, CalledCheck))
 
 
 def needs_of(config: Config) -> Needs:

@@ -28,7 +28,7 @@ class Faults:
         raise NotImplementedError
 
     def fail_script(self, name: str, status: int = 1) -> None:
-        """Let a vrrp_script end with this exit status."""
+        """Let a vrrp_script end with this exit status. If it has a check, its connection is refused."""
         self._set_script(name, status, f"script {name} fails")
 
     def hang_script(self, name: str) -> None:

@@ -82,11 +82,9 @@ class SimulatedPythonChecks(Component):
     def _try_out(self, config: Config) -> tuple[Importer, list[str]]:
         if self._trial is None or self._trial[0] is not config:
             importer = Importer()
-            servers = (rs for vs in config.virtual_servers for rs in vs.real_servers)
             checks = {
                 (each.function(), each.option_files()): each
-                for rs in servers
-                for each in rs.checks
+                for each in config.all_checks()
                 if isinstance(each, CalledCheck)
             }
             with inside(None):

@@ -17,6 +17,7 @@ from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.model import Mail as MailSettings
@@ -39,6 +40,7 @@ from keepalive_py.notify.scripts import Launch, Running
 from keepalive_py.notify.security import Account
 from keepalive_py.observer.relay import Relay
 from keepalive_py.probing import Engine
+from keepalive_py.probing.jobs import Report as OnResult
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -54,7 +56,7 @@ from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
 from keepalive_py.testing.names import Names
 from keepalive_py.testing.network import MemoryNetwork
-from keepalive_py.testing.programs import Programs, SimulatedLauncher, SimulatedRun
+from keepalive_py.testing.programs import Programs, SimulatedCheck, SimulatedLauncher, SimulatedRun
 from keepalive_py.testing.reading import loaded, vetted
 from keepalive_py.testing.records import Mail, Records
 from keepalive_py.testing.redirection import Redirection
@@ -199,6 +201,9 @@ class SimulatedHost(Host):
         if self.environment.verdicts is None:
             return super().create_probes(engine, on_verdict)
         return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)
+
+    def run_check(self, script: TrackScript, engine: Engine, report: OnResult) -> Callable[[], None]:
+        return SimulatedCheck(script, self.environment.programs, report).cancel
 
     def create_python_checks(self, engine: Engine) -> SimulatedPythonChecks:
         environment = self.environment

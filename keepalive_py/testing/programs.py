@@ -11,16 +11,19 @@ from typing import cast
 
 from keepalive_py.checkers.operations import Exit
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.probing.children import Launcher, OnExit, Started
+from keepalive_py.probing.jobs import Report
 from keepalive_py.probing.reactor import Reactor
 from keepalive_py.system.subprocesses import Process
 from keepalive_py.testing.sandbox import inside
 from keepalive_py.testing.spellings import unknown
 from keepalive_py.vrrp.trackers.processes import NAME_LENGTH
 
-__all__ = ["Programs", "SimulatedLauncher", "SimulatedRun", "require_name"]
+__all__ = ["Programs", "SimulatedCheck", "SimulatedLauncher", "SimulatedRun", "require_name"]
 
 
 class Programs:
@@ -116,6 +119,27 @@ class SimulatedRun:
 
     def kill(self, number: signal.Signals) -> None:
         asyncio.get_running_loop().call_soon(self._end)
+
+
+class SimulatedCheck:
+    """The check of a vrrp_script. It sends nothing, and has the results that the test gives that script."""
+
+    def __init__(self, script: TrackScript, programs: Programs, report: Report) -> None:
+        self._script, self._programs, self._report = script, programs, report
+        self._loop = asyncio.get_running_loop()
+        self._timer = self._loop.call_later(0, self._run)
+
+    def _run(self) -> None:
+        status, started = self._programs.statuses.get(self._script.name, 0), self._loop.time()
+        verdict = PASSED if status == 0 else Failed(Reason.TIMEOUT if status is None else Reason.REFUSED)
+        takes = self._script.checks[0].connect_timeout if status is None else 0
+        self._timer = self._loop.call_later(takes, self._end, verdict, started)
+
+    def _end(self, verdict: Verdict, started: float) -> None:
+        self._timer = self._loop.call_later(self._report(verdict, started, self._loop.time()), self._run)
+
+    def cancel(self) -> None:
+        self._timer.cancel()
 
 
 class SimulatedLauncher(Launcher):

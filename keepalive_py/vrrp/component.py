@@ -16,7 +16,7 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
-from keepalive_py.probing.children import Launcher
+from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem
 from keepalive_py.system import identity, late_imports, log, succession
 from keepalive_py.system.process import OwnProcess
@@ -79,7 +79,7 @@ class VrrpComponent(Component):
         self,
         event_log: EventLog,
         notifier: Notifier,
-        launcher: Launcher,
+        engine: Engine,
         options: VrrpOptions,
         node: Node,
     ) -> None:
@@ -87,11 +87,11 @@ class VrrpComponent(Component):
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier)
-        self._trackers = AllTrackers(asyncio.get_running_loop(), launcher, self._send_values, options.host)
+        self._trackers = AllTrackers(asyncio.get_running_loop(), engine, self._send_values, options.host)
         self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
         self._worker: Supervisor | None = None
-        self._launcher = launcher
+        self._launcher = engine.launcher
         self._scripts = messages.SpareScripts()
         self._fresh_until = 0.0  # of the status
         self._has_status = asyncio.Event()

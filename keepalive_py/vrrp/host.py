@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
+from keepalive_py.config.blocks.vrrp.script import TrackScript
+from keepalive_py.probing import Engine
+from keepalive_py.probing.jobs import Report
 from keepalive_py.system.worker import OnMessage, WorkerProcess
 from keepalive_py.vrrp.handover import find_offered_masters
 from keepalive_py.vrrp.trackers.processes import read_command_lines
@@ -21,6 +25,10 @@ class VrrpHost:
 
     def find_offered_masters(self, instances: Iterable[str]) -> tuple[str, ...]:
         return find_offered_masters(instances)
+
+    def run_check(self, script: TrackScript, engine: Engine, report: Report) -> Callable[[], None]:
+        """Run the check of a vrrp_script from now on. Return the function that ends that."""
+        return partial(engine.remove, engine.add(script.checks[0], report, first_in=0.0))
 
     def read_command_lines(self) -> list[tuple[str, list[str]]]:
         return read_command_lines()

@@ -12,6 +12,7 @@ from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import MemberLine
+from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import keywords_of
@@ -234,6 +235,8 @@ def _vrrp(old: Config, new: Config) -> Iterator[Change]:
         if isinstance(kind, Lines):
             write = kind.entry.write
             yield from _line_changes([*map(write, before)], [*map(write, after)], (keyword.name,))
+        elif keyword.name == "vrrp_script":
+            yield from _pairs(before, after, lambda block: (f"vrrp_script {block.name}",), _checked_changes)
         elif isinstance(kind, Block) and kind.keyed:
             yield from _named(before, after, keyword.name)
         else:
@@ -287,10 +290,12 @@ def _service_changes(old: VirtualServer, new: VirtualServer, place: ConfigPath) 
     def server_place(server: RealServer) -> ConfigPath:
         return (*place, f"{server.block_name} {server.endpoint.address} {server.endpoint.port}")
 
-    yield from _pairs(_servers(old), _servers(new), server_place, _server_changes)
+    yield from _pairs(_servers(old), _servers(new), server_place, _checked_changes)
 
 
-def _server_changes(old: RealServer, new: RealServer, place: ConfigPath) -> Iterator[Change]:
+def _checked_changes(
+    old: RealServer | TrackScript, new: RealServer | TrackScript, place: ConfigPath
+) -> Iterator[Change]:
     yield from _fields(old, new, place, skip=("checks", "endpoint"))
     yield from _pairs(*_matched(old.checks, new.checks), lambda check: (*place, check.KIND), _fields)
 

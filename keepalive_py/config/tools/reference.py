@@ -65,7 +65,8 @@ def _grammars(grammar: Grammar, path: tuple[str, ...] = ()) -> Iterator[tuple[st
     """Walk over the blocks below, each class once, with its name and its parents."""
     seen: set[type] = set()
     for inner in grammar.blocks.values():
-        if inner.block not in seen:
+        is_described = grammar.title == "vrrp_script"  # its checks are those of a real server
+        if inner.block not in seen and not is_described:
             seen.add(inner.block)
             names = (*path, inner.title)
             yield f"`{inner.title}`" + (f" in `{path[-1]}`" if path else ""), inner

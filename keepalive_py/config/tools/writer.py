@@ -14,6 +14,7 @@ from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, inherit
 from keepalive_py.config.blocks.real_server import INHERITED
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.vrrp.script import LOCALHOST, TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.keywords.clients import NAMES as CLIENT_KEYWORDS
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
@@ -78,7 +79,10 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
     for keyword in keywords_of(Config):
         if isinstance(keyword.kind, Block) and keyword.kind.keyed:
             for name, value in getattr(config, keyword.into).items():
-                yield _block(f"{keyword.name} {words_of(name)}", _lines(value))
+                lines = list(_lines(value))
+                for check in value.checks if isinstance(value, TrackScript) else ():
+                    lines += _check(check, LOCALHOST, (value.check_defaults,))
+                yield _block(f"{keyword.name} {words_of(name)}", lines)
     for group in config.groups.values():
         yield _list_block("virtual_server_group", group.name, group.members)
     for local in config.local_address_groups.values():

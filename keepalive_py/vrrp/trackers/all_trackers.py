@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from keepalive_py.config.model import Config, TrackFile
 from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.health.verdict import Passed, Unknown, Verdict
-from keepalive_py.probing.children import Launcher
+from keepalive_py.probing import Engine
 from keepalive_py.system import log, upgrade
 from keepalive_py.vrrp.host import VrrpHost
 from keepalive_py.vrrp.process_settings import VrrpSettings
@@ -33,7 +33,7 @@ OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
 class AllTrackers:
     """`values` has the latest results; `on_values` gets the new ones."""
 
-    def __init__(self, loop: Any, launcher: Launcher, on_values: OnValues, host: VrrpHost) -> None:
+    def __init__(self, loop: Any, engine: Engine, on_values: OnValues, host: VrrpHost) -> None:
         self.values: dict[TrackedObject, int] = {}
         self._on_values = on_values
         self._services: Callable[[], Iterable[ServiceState]] = tuple
@@ -41,7 +41,11 @@ class AllTrackers:
         self._unchecked: dict[str, float] = {}  # services whose first checks are awaited, and until when
         self._is_running = upgrade.IS_SUCCESSOR  # there may be masters
         self._bfd: BfdChecks | None = None
-        self._scripts = ScriptTrackers(launcher, lambda name, value: self._set("script", name, value))
+        self._scripts = ScriptTrackers(
+            engine.launcher,
+            lambda name, value: self._set("script", name, value),
+            lambda script, report: host.run_check(script, engine, report),
+        )
         self._processes = ProcessTrackers(
             lambda name, value: self._set("process", name, value), host.read_command_lines
         )

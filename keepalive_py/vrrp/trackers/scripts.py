@@ -1,4 +1,4 @@
-"""Run the scripts of `vrrp_script` at their intervals."""
+"""Run the scripts and checks of `vrrp_script` at their intervals."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
 from keepalive_py.config.blocks.vrrp.script import TrackScript
-from keepalive_py.health.verdict import Reason
+from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
 from keepalive_py.notify.script_needs import is_restricted, restricted_failure
 from keepalive_py.probing.children import Launcher, Outcome, Started
 from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.probing.jobs import Report
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -19,13 +20,18 @@ __all__ = ["BAD", "ScriptTrackers"]
 
 GOOD, BAD = 1, 0
 OnValue = Callable[[str, int], None]
+RunCheck = Callable[[TrackScript, Report], Callable[[], None]]  # returns the function that ends it
 
 
 class ScriptRun:
-    """One script. `value` is what counts: after `rise` or `fall` results in a row, or after the first one."""
+    """A script or check. `value` is what counts: the first result, then `rise` or `fall` in a row."""
 
-    def __init__(self, script: TrackScript, launcher: Launcher, on_value: OnValue) -> None:
+    def __init__(
+        self, script: TrackScript, launcher: Launcher, on_value: OnValue, run_check: RunCheck
+    ) -> None:
         self.script = script
+        self._run_check = run_check
+        self._end_check: Callable[[], None] = lambda: None
         self.launcher = launcher
         self.on_value = on_value
         self.value: int | None = BAD if script.init_fail else None
@@ -48,6 +54,9 @@ class ScriptRun:
 
     def start(self) -> None:
         """Start the script, and again after each interval. Skip it while it runs."""
+        if self.script.checks:
+            self._end_check = self._run_check(self.script, self._on_verdict)
+            return
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(self.script.interval, self.start)
         if self._child is not None:
@@ -64,11 +73,32 @@ class ScriptRun:
 
     def stop(self) -> None:
         self._condition.forget()
+        self._end_check()
         if self._timer is not None:
             self._timer.cancel()
         if self._child is not None:
             self._child.cancel()
             self._child = None
+
+    def _on_verdict(self, verdict: Verdict, started: float, ended: float) -> float:
+        """Count the result of the check, and return the seconds until its next run."""
+        (check,) = self.script.checks
+        target = f"{check.KIND} of {check.target if check.target.port else check.target.address}"
+        if isinstance(verdict, Unknown):  # this says nothing about what it tests
+            what, where = "the check cannot run", f"vrrp_script {self.script.name}"
+            evidence = f"{target}: {verdict.detail or verdict.reason.value}"
+            remedy = "correct the check, or mend this node"
+            self._condition.report(Problem("tracker_unknown", what, where, evidence, remedy))
+            return self.script.interval
+        self._condition.clear()
+        if isinstance(verdict, Failed):
+            self.failure = ": ".join(filter(None, (target, verdict.reason.value, verdict.detail)))
+            self._count(False, f"failed ({target}: {verdict.reason.value})")
+        elif verdict.partial:  # all urls of HTTP_GET make one result
+            return 0.0
+        else:
+            self._count(True, "succeeded")
+        return max(self.script.interval - (ended - started), 0.0)
 
     def _on_exit(self, outcome: Outcome) -> None:
         self._child = None
@@ -128,8 +158,9 @@ def describe(outcome: Exit | ProbeFailed) -> tuple[bool, str]:
 class ScriptTrackers:
     """All scripts that instances or groups track."""
 
-    def __init__(self, launcher: Launcher, on_value: OnValue) -> None:
+    def __init__(self, launcher: Launcher, on_value: OnValue, run_check: RunCheck) -> None:
         self._launcher = launcher
+        self._run_check = run_check
         self._on_value = on_value
         self.runs: dict[str, ScriptRun] = {}
 
@@ -144,7 +175,7 @@ class ScriptTrackers:
         for name, script in scripts.items():
             if name in self.runs:
                 continue
-            run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value)
+            run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value, self._run_check)
             if name in stopped:
                 run.continue_with(stopped[name].value, has_result=bool(stopped[name].result))
                 run.result, run.failure = stopped[name].result, stopped[name].failure

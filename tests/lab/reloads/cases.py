@@ -14,6 +14,7 @@ import os
 from typing import Any
 
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.blocks.vrrp.script import NO_TRACKERS
 from keepalive_py.config.schema.value_types import Flag, Switch
 from lab.reloads import servers
 from lab.reloads.configurations import OWN, Case, declared
@@ -31,6 +32,11 @@ WITHOUT_CASE = {
     "toa/module": "modules and the program of a real server belong to the whole kernel, not to a namespace",
     "virtual_server/persistence_engine": "neither the nftables dataplane nor the test kernel has one",
     "global_defs/expected_problem": "it only changes the status, which no law reads; see tests/unit/vrrp",
+    **{
+        f"vrrp_script/{kind}": "a reload treats it as a script; see tests/unit/vrrp/test_tracked_checks.py"
+        for kind in REGISTRY
+        if kind not in NO_TRACKERS
+    },
     "global_defs/expected_sessions": "the size of connection tracking belongs to the whole kernel",
     **{
         f"virtual_server/real_server/{kind}_CHECK": "each reload starts their workers anew; see tests/checks"

@@ -133,6 +133,7 @@ def declared(grammar: Grammar | None = None, prefix: str = "") -> dict[str, Keyw
     for name, keyword in grammar.keywords.items():
         if name == keyword.name and not keyword.no_effect_reason:
             found[prefix + name] = keyword
-            if name in grammar.blocks and name != "backup_real_server":  # its block is that of real_server
+            # These blocks are those of real_server.
+            if name in grammar.blocks and name != "backup_real_server" and grammar.title != "vrrp_script":
                 found |= declared(grammar.blocks[name], f"{prefix}{name}/")
     return found

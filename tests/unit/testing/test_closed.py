@@ -43,6 +43,7 @@ from keepalive_py.testing.sandbox import Sandbox
 PACKAGE = Path(keepalive_py.__file__).parent
 # Kinds of value that cannot name anything on the host. Any other kind, also a new one, must be in the file.
 HARMLESS_KINDS = {
+    "ExpectedProblem",
     "Integer", "Seconds", "Milliseconds", "Switch", "Flag", "Choice", "LogOnly", "Ignored", "Failures",
     "Percentage", "MethodKind", "PersistenceKind", "GranularityKind", "ProxyProtocolKind", "WeightLine",
     "SignedWeight", "Names", "RuleKind", "CommunityKind", "LayoutNames",
@@ -139,6 +140,8 @@ def declared_keywords(grammar):
     for name, keyword in grammar.keywords.items():
         if name != keyword.name or keyword.no_effect_reason or type(keyword.kind).__name__ in HARMLESS_KINDS:
             continue
+        if grammar.title == "vrrp_script" and isinstance(keyword.kind, Block):
+            continue  # the kit never runs these checks
         is_common = issubclass(grammar.block, NetworkCheckConfig) and name in common
         yield f"{'TCP_CHECK' if is_common else grammar.title}/{name}"
         if (

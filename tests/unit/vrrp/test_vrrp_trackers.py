@@ -48,7 +48,7 @@ class Launcher:
 def track(**settings: Any) -> tuple[ScriptTrackers, Launcher, list[int]]:
     values: list[int] = []
     launcher = Launcher()
-    trackers = ScriptTrackers(launcher, lambda name, value: values.append(value))  # type: ignore[arg-type]
+    trackers = ScriptTrackers(launcher, lambda name, value: values.append(value), None)  # type: ignore[arg-type]
     script = TrackScript(name="s", script=Script(("/s",), "/s"), interval=1000.0, **settings)
     trackers.configure({"s": script})
     return trackers, launcher, values

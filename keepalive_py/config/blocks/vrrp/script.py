@@ -1,10 +1,17 @@
-"""The block `vrrp_script NAME { }`: a command whose result changes VRRP priorities. Pure."""
+"""The block `vrrp_script NAME { }`: a command or check whose result changes VRRP priorities. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
+from keepalive_py.config.blocks.check import (
+    TIMING,
+    CheckConfig,
+    CheckContext,
+    NetworkCheckConfig,
+    build_check,
+)
 from keepalive_py.config.blocks.track_file import WeightLine
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import (
@@ -17,10 +24,14 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.value_types import Account, Flag, Integer, Script, ScriptLine, Seconds
 from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.net import Endpoint, parse_address
 
-__all__ = ["TrackScript"]
+__all__ = ["LOCALHOST", "NO_TRACKERS", "TrackScript"]
 
 MAX_WEIGHT = 253
+LOCALHOST: Final = Endpoint(parse_address("127.0.0.1"), 0)  # what a check has in place of a real server
+# These checks have keywords of their own in VRRP, or mean nothing without a real server.
+NO_TRACKERS: Final = ("MISC_CHECK", "FILE_CHECK", "BFD_CHECK", "AGENT_CHECK", "TOA_CHECK")
 
 
 def _keep_reverse(line: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
@@ -30,7 +41,8 @@ def _keep_reverse(line: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackScript:
-    """A command that runs at an interval. With weight 0 its failure is a fault. Times are in seconds."""
+    """A command that runs at an interval, or one of `checks` in its place. With weight 0 its failure is a
+    fault. Times are in seconds."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
@@ -77,6 +89,7 @@ class TrackScript:
     init_fail: bool = keyword(
         "init_fail", Flag(), default=False, doc="Count as failed until the first success."
     )
+    checks: tuple[NetworkCheckConfig, ...] = ()
     where: Span | None = field(default=None, compare=False)
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
@@ -85,14 +98,56 @@ class TrackScript:
         if self.script is not None and self.script.user is not None:
             yield "user", (self.script.user, self.script.group)
 
+    @property
+    def check_defaults(self) -> dict[str, Any]:
+        """What its check inherits."""
+        return _check_defaults(self.interval, self.timeout)
+
+    @classmethod
+    def on_open(cls, draft: Draft) -> None:
+        draft.context = CheckContext(LOCALHOST, {}, {})
+
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         values = draft.values
         values["name"] = draft.head
         values["weight"], values["reverse"] = values.get("weight_line", (0, False))
-        script = values.get("script")
-        if script is None:
+        script, checks = values.get("script"), values.pop("checks", ())
+        if len(checks) + (script is not None) > 1:
+            summary = f"vrrp_script {draft.head} has more than one script or check: it is left out"
+            draft.refuse("several-checks", summary, "each needs a vrrp_script of its own: track them all")
+        elif checks:
+            values["checks"] = _build_check(draft, checks[0])
+        elif script is None:
             draft.refuse("no-script", f"vrrp_script {draft.head} has no script: it is left out")
         elif "account" in values:
             user, group = values["account"]
             values["script"] = replace(script, user=user, group=group)
+
+
+def _check_defaults(interval: float, timeout: float | None) -> dict[str, Any]:
+    return {"delay_loop": interval, "connect_timeout": timeout or interval}
+
+
+def _build_check(draft: Draft, check: Draft) -> tuple[CheckConfig, ...]:
+    """Build the check with the timing of its vrrp_script. Without a usable one that is refused too."""
+    for name in TIMING:
+        if name in check.written:
+            advice = "the vrrp_script decides: use its interval, rise, fall and init_fail"
+            check.report("check-timing", f"`{name}` has no effect in a vrrp_script", advice, field=name)
+            check.values.pop(name, None)
+    if "account" in draft.values:
+        advice = "only checks in a worker have a user: write it in their block"
+        draft.report("check-user", "`user` of a vrrp_script is only for `script`", advice, field="account")
+    left_out = f"vrrp_script {draft.head} is left out"
+    if "connect_port" not in check.values and not getattr(check.block, "PORTLESS", False):
+        draft.refuse(
+            "no-port", f"{check.title} has no port, so {left_out}", "it checks no server: add connect_port"
+        )
+        return ()
+    interval = draft.context.service_delay_loop = draft.values.get("interval", 1.0)
+    built = build_check(check, [_check_defaults(interval, draft.values.get("timeout"))])
+    parts = () if built is None else built.expand()
+    if len(parts) != 1:
+        draft.refuse("no-script", f"{check.title} must be one valid check, so {left_out}")
+    return parts
