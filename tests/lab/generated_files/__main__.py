@@ -19,7 +19,7 @@ from isolation import isolate
 
 from keepalive_py.cli.start_check import MODULES
 from lab.daemons import Keepalived
-from lab.generated_files.comparison import differences, may_repeat
+from lab.generated_files.comparison import differences
 from lab.generated_files.files import generate, has_lvs
 from lab.reloads.host_state import IPVS
 from lab.reloads.network import ROOT
@@ -38,8 +38,8 @@ def arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def compare(seeds: list[int], jobs: int, keep: Path | None) -> Iterator[tuple[int, list[str], float]]:
-    """Yield the differences and the stall of each file. It runs in a fork, so the daemon is imported once."""
+def compare(seeds: list[int], jobs: int, keep: Path | None) -> Iterator[tuple[int, list[str]]]:
+    """Yield the differences of each file. It runs in a fork, so the daemon is imported once."""
     is_old, waiting, running = Keepalived.version() < (2, 4), seeds[::-1], {}
     while waiting or running:
         if waiting and len(running) < jobs:
@@ -48,7 +48,7 @@ def compare(seeds: list[int], jobs: int, keep: Path | None) -> Iterator[tuple[in
                 try:
                     found = differences(generate(seed, is_old), keep and keep / str(seed))
                 except Exception:
-                    found = [traceback.format_exc()], 0
+                    found = [traceback.format_exc()]
                 json.dump(found, result)
                 result.flush()
                 os._exit(0)
@@ -58,25 +58,18 @@ def compare(seeds: list[int], jobs: int, keep: Path | None) -> Iterator[tuple[in
             seed, result = running.pop(pid)
             with result:
                 result.seek(0)
-                yield seed, *json.loads(result.read() or '[["no result"], 0]')
+                yield seed, json.loads(result.read() or '["no result"]')
 
 
 def report(seeds: list[int], jobs: int, keep: Path | None) -> bool:
-    """Tell whether all files are equal. One runs a second time only if its own stall can be the cause."""
-    repeated, different = [], []
-    for some in (seeds, repeated):
-        for seed, found, stall in compare(some, jobs, keep):
-            if found and some is seeds and may_repeat(found, stall):
-                repeated.append(seed)
-                print(f"seed {seed}: REPEATED after a stall of {stall * 1000:.0f} ms: {found[0]}", flush=True)
-            elif found:
-                different.append(seed)
-                print("\n".join(f"seed {seed}: {text}" for text in found), flush=True)
+    """Tell whether all files are equal."""
+    different = []
+    for seed, found in compare(seeds, jobs, keep):
+        if found:
+            different.append(seed)
+            print("\n".join(f"seed {seed}: {text}" for text in found), flush=True)
     kind, version = "LVS" if has_lvs(seeds[0]) else "VRRP", ".".join(map(str, Keepalived.version()))
-    print(
-        f"{len(different)} of {len(seeds)} {kind} files differ from keepalived {version};"
-        f" {len(repeated)} ran again after a stall"
-    )
+    print(f"{len(different)} of {len(seeds)} {kind} files differ from keepalived {version}")
     return not different
 
 

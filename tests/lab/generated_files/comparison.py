@@ -8,7 +8,6 @@ import shutil
 import time
 from pathlib import Path
 
-from keepalive_py.lab.live_time import LiveClock
 from lab.generated_files.files import File
 from lab.generated_files.node import Node
 from lab.generated_files.values import BROKEN_SCRIPTS
@@ -29,7 +28,6 @@ ONLY_KEEPALIVED = (
     r"|.*: protocol \d+ on eth\d from "  # the kernel's own frames from a VMAC
 )
 ONLY_HERE = r".*: own address |eth\d up: gratuitous "
-ON_THE_WAY = re.compile(r"[^:\n]*: (FIFO|script|gratuitous|resignation) ")
 BOTH = r"stop: sysctl "
 
 
@@ -38,8 +36,8 @@ def is_intended(step: str, key: str, in_theirs: bool, in_ours: bool) -> bool:
     return bool(re.match(pattern, f"{step}: {key}"))
 
 
-def differences(file: File, keep: Path | None = None) -> tuple[list[str], float]:
-    """Return those of the first step that has any, and the seconds of its longest stall.
+def differences(file: File, keep: Path | None = None) -> list[str]:
+    """Return those of the first step that has any.
 
     Call it in a process of its own, without threads."""
     os.setsid()  # the scheduler may share the processors among sessions first
@@ -59,12 +57,9 @@ def differences(file: File, keep: Path | None = None) -> tuple[list[str], float]
         is_election = step.startswith("elect")
         for node in () if is_election else nodes:
             node.take(step)
-        with LiveClock() as clock:  # its thread begins after the fork of the start
-            found = (
-                _elect(nodes, file, int(step.split()[1]))
-                if is_election
-                else _lasting_differences(nodes, step)
-            )
+        found = (
+            _elect(nodes, file, int(step.split()[1])) if is_election else _lasting_differences(nodes, step)
+        )
         if "Traceback" in (nodes[1].home / "log").read_text(errors="replace"):
             found.append("the log has a traceback")
         if found:
@@ -75,13 +70,8 @@ def differences(file: File, keep: Path | None = None) -> tuple[list[str], float]
             for node in nodes:  # a user-mode kernel panics if a process is killed while it forks
                 node.take("stop")
             _settle(nodes, "stop", time.monotonic())
-            return [f"{step}: {each}" for each in found], max((b - a for a, b in clock.stalls), default=0)
-    return [], 0
-
-
-def may_repeat(found: list[str], stall: float) -> bool:
-    """Tell whether a stall can explain all differences: it changes the way to a state, but not the state."""
-    return stall > 0 and all(map(ON_THE_WAY.match, found))
+            return [f"{step}: {each}" for each in found]
+    return []
 
 
 def _elect(nodes: tuple[Node, Node], file: File, priority: int) -> list[str]:

@@ -85,7 +85,6 @@ def main() -> int:
         trial.readings.clear()
     seconds = time.monotonic() - began
     print(f"{steps} steps by {given.way} in {seconds:.0f} s; {failed} of {len(trials)} trials failed")
-    print(f"{sum(trial.runs - 1 for trial in trials)} runs were repeated after a stall")
     return int(bool(failed) or not steps)
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import warnings
 from pathlib import Path
 
 import pytest
 
+from lab.reloads.laws import TIMED
 from lab.stalls import WrongState
 
 TESTS = Path(__file__).resolve().parents[2]
@@ -24,9 +24,11 @@ def require_laws(*words: str) -> None:
         text=True, timeout=1800, check=False,
     )  # fmt: skip
     print(done.stdout)
-    for line in done.stdout.splitlines():
-        if "REPEATED" in line:
-            warnings.warn(line, stacklevel=1)
     violations = [line for line in done.stdout.splitlines() if line.startswith("    ")]
-    if done.returncode:  # it has repeated the trials with a stall itself
-        raise WrongState("\n".join(["a reload differs from a fresh start:", *violations]))
+    if done.returncode:
+        raise failure(violations)
+
+
+def failure(violations: list[str]) -> AssertionError:
+    kind = AssertionError if violations and all(map(TIMED.search, violations)) else WrongState
+    return kind("\n".join(["a reload differs from a fresh start:", *violations]))

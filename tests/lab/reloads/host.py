@@ -27,7 +27,6 @@ from lab.reloads.wire import Wire, regular_facts
 WINDOW = 3.0  # s in which the wire is read
 LEAD = 0.5  # s before it, for what was under way
 LIMIT = 180.0  # s for a step
-STALL_TICK = 0.25  # s
 NICE = -5  # the times on the wire should not depend on the other tests
 PROGRAMS = Path(sys.executable).parent
 OPTIONS = ("-n", "-l", "-G", "-f", str(CONFIG), "--state-directory", "/run/state", "--config-history", "20")
@@ -60,15 +59,13 @@ class Walk:
 
 @dataclass
 class Reading:
-    """The host after one step. `sightings` are those on the way to it. The last step has `after_stop`.
-    `stall`: the most seconds of a STALL_TICK, or beyond it, for which one of its processes could not run."""
+    """The host after one step. `sightings` are those on the way to it. The last step has `after_stop`."""
 
     facts: Facts = field(default_factory=dict)
     sightings: list[Sighting] = field(default_factory=list)
     after_stop: Facts | None = None
     refusal: str = ""
     log: str = ""
-    stall: float = 0.0
 
 
 def take(walk: Walk) -> list[Reading]:
@@ -101,7 +98,6 @@ class Host:
         self._generations: dict[str, int] = {}
         self._waits = {"1": 0, str(pid): 0}  # ns, by pid
         self._log_start = 0
-        self._stall = 0.0
 
     async def lead(self, opener: int) -> list[Reading]:
         first, *others = self.walk.configurations
@@ -109,7 +105,6 @@ class Host:
         await self._start_programs({name for each in self.walk.configurations for name in each.programs})
         began = self._begin(first)
         os.close(opener)
-        measuring = asyncio.create_task(self._measure_stalls())
         await self._wait_for_end()
         if OPERATORS_FILE.exists():
             OPERATORS_FILE.write_text("4\n")
@@ -121,8 +116,6 @@ class Host:
         for configuration in others:
             readings.append(await self._step(configuration, readings[-1].facts))
         readings[-1].after_stop = await self._stop()
-        readings[-1].stall = max(readings[-1].stall, self._stall)
-        measuring.cancel()
         return readings
 
     async def _start_programs(self, names: set[str]) -> None:
@@ -260,15 +253,6 @@ class Host:
                 self._waits[pid] = int(Path(f"/proc/{pid}/schedstat").read_text().split()[1])
         return dict(self._waits)
 
-    async def _measure_stalls(self) -> None:
-        waits = self._waits_for_cpu()
-        while True:
-            before, due = waits, time.monotonic() + STALL_TICK
-            await asyncio.sleep(STALL_TICK)
-            waits = self._waits_for_cpu()
-            waited = max(waits[pid] - wait for pid, wait in before.items()) / 1e9
-            self._stall = max(self._stall, waited, time.monotonic() - due)
-
     async def wait_quiet(self, seconds: float) -> bool:
         """Wait for so long without a change of the kernel or of adverts, and without a script or a mail.
         Time without a processor counts less."""
@@ -310,5 +294,4 @@ class Host:
         if configuration.drills and self.walk.reads:
             reading.facts |= await Drills(self).run(configuration.drills, configuration.patience)
         reading.log = self._log()
-        reading.stall, self._stall = self._stall, 0.0
         return reading

@@ -23,7 +23,7 @@ from lab.reloads.host import Reading, Walk, take
 from lab.reloads.host_state import Facts, same
 from lab.reloads.watcher import Sighting
 
-# Facts that a busy machine can change. A trial that differs only in them is repeated if it has stalled.
+# Facts that a busy machine can change.
 TIMED = re.compile(
     r"`(after the stop: )?(probe|request|retry|returns|departures|withdrawals|priorities|log lines|burst"
     r"|starts slowly|yields|leaves|gratuitous|answers to|preempts|losses|note|mail|webhook"
@@ -35,8 +35,6 @@ LEFT = re.compile(r"file (/var/lib|/run/bgp|/run/checkers)|^nft \w+ \w+_syn_prox
 LIVE = re.compile(r"nf_conntrack_(tcp_be_liberal|timestamp)")  # replicated connections need them
 # They look up every packet while the kernel has a connection of ours from before an allow list barred us.
 CUT_OFF = re.compile(r"^nft inet keepalive_py_access\w* (chain|rules) before_(nat|proxy|ipvs)$")
-RUNS = int(os.environ.get("KEEPALIVE_RUNS", "3"))  # 1 shows each difference at once
-MIN_STALL = 0.1  # s
 MIXED = 3  # trials whose hosts take turns, so that those of an expensive one do not run together
 START_GAP = 0.3  # s between the starts of two hosts, which need the most CPU time
 
@@ -55,7 +53,6 @@ class Trial:
     reads: bool = True
     options: tuple[str, ...] = ()  # of the daemon
     readings: dict[int, list[Reading] | str] = field(default_factory=dict)  # by route; or its error
-    runs: int = 1
 
     def walk(self, route: int) -> Walk:
         configurations = tuple(self.configurations[index] for index in self.routes[route])
@@ -121,7 +118,7 @@ def _shown(value: object) -> str:
 
 
 def judge(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
-    """Yield each trial with its violations, and print which of them need another run."""
+    """Yield each trial with its violations."""
     waiting: deque[tuple[Trial, int]] = deque()
     for first in range(0, len(trials), MIXED):
         routes = [
@@ -129,16 +126,7 @@ def judge(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
         ]
         waiting += sorted(routes, key=lambda each: each[1])
     for trial in _run(waiting, hosts):
-        found = list(trial.violations())
-        stall = max((reading.stall for _, _, reading in trial.steps()), default=0)
-        is_timed = found and all(map(TIMED.search, found)) and not any(trial.failures())
-        if is_timed and stall >= MIN_STALL and trial.runs < RUNS:
-            print(f"{trial.name}: REPEATED after a stall of {stall * 1000:.0f} ms: {found[0][:200]}")
-            trial.runs += 1
-            trial.readings.clear()
-            waiting.extend((trial, route) for route in range(len(trial.routes)))
-        else:
-            yield trial, found
+        yield trial, list(trial.violations())
 
 
 def _run(waiting: deque[tuple[Trial, int]], hosts: int) -> Iterator[Trial]:
