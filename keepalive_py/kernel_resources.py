@@ -176,8 +176,13 @@ UNORDERED: Final = {
 
 # ---------------------------------------------------------------- numbers
 
-PROBE_MARK, RESENT_MARK = 0x6B700050, 0x6B700051
-OBSERVER_BEAT, REPLICATION_BEAT = 0x6B700042, 0x6B700052
+# Our only firewall mark is one bit, which `mark_bit` moves. Heartbeats have it, and what the relay sends
+# again. The rules compare no other bit, and know each of these packets by its ends, too.
+MARK_BIT: Final = 30
+# A check that asks for the relay has this SO_PRIORITY, which needs no privilege, changes no route, and
+# follows from no type of service. The relay's rule takes it away.
+RELAYED_PRIORITY: Final = 5
+DISCARD_PORT: Final = 9  # of UDP on loopback: the observer's heartbeat, and the tickets for the relay
 PROXIED: Final = 0x6B707953  # a mark of conntrack, for the SYN proxy; its entry never gets into the table
 LABELS: Final = range(32, 128)  # of conntrack: the expiry and the stamp of a replicated connection
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, ClassVar, Final, Protocol
 
-from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, ServicePath
 from keepalive_py.config.model import SslFiles
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass
@@ -48,13 +48,16 @@ class SilenceInDoubt(ProbeFailed):
 @dataclass(frozen=True, slots=True)
 class Source:
     """Local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark. With
-    `is_optional`, the kernel chooses the address while this host lacks it."""
+    `is_optional`, the kernel chooses the address while this host lacks it. With a `path`, a connection
+    shows the relay its `ticket`."""
 
     address: Address | None = None
     port: int = 0
     interface: str | None = None
     mark: int = 0
     is_optional: bool = False
+    path: ServicePath | None = None
+    ticket: bytes = b""
 
 
 ANYWHERE: Final = Source()
@@ -261,10 +264,11 @@ class Checker:
 
 def source_of(config: NetworkCheckConfig) -> Source:
     """Return the source of a network check. bind_port has no effect without bindto."""
-    if config.bindto is None and config.bind_if is None and not config.fwmark:
+    if config.bindto is None and config.bind_if is None and not config.fwmark and config.service_path is None:
         return ANYWHERE
     port = config.bind_port if config.bindto is not None else 0
-    return Source(config.bindto, port, config.bind_if, config.fwmark, config.is_bindto_optional)
+    path, ticket = config.service_path, b"" if config.service_path is None else config.ticket()
+    return Source(config.bindto, port, config.bind_if, config.fwmark, config.is_bindto_optional, path, ticket)
 
 
 def connection(config: NetworkCheckConfig, data: bytes = b"") -> Connect:

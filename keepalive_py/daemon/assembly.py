@@ -150,7 +150,7 @@ class Assembly:
         tables = TableKeeper(dataplane)
         access = AccessLists(writer, source.fwmarks, capabilities, tables)
         balancer.desired.withheld = access.withheld
-        relay = Relay(dataplane.name, capabilities, tables)
+        relay = Relay(dataplane.name, capabilities, tables, basic.engine)
         observer = Observer(
             lambda: host.create_client_source(
                 capabilities, relay, tables, balancer.flow_expiry.reschedule_syns

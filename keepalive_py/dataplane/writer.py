@@ -64,7 +64,8 @@ class TableMirror:
         """The services that the table has, as far as it is known."""
         if not self.missing:
             return self.entries
-        return {key: entry for key, entry in self.entries.items() if key not in self.missing}
+        entries = self.entries.copy()  # at once, because the thread of the access lists asks, too
+        return {key: entry for key, entry in entries.items() if key not in self.missing}
 
     def owned_part(self, table: Table) -> Table:
         return {key: entry for key, entry in table.items() if key in self.owned}

@@ -37,7 +37,7 @@ from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, Fitness
 from keepalive_py.node.component import Node
 from keepalive_py.plan.fwmarks import FwmarkAllocation
-from keepalive_py.plan.table import ServiceKey
+from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.system.conditions import Condition
@@ -253,7 +253,8 @@ class Diagnosis(Component):
         return cost
 
     async def _watch_connections(self) -> float:
-        _, cost = await self._in_thread(self._sample_connections)
+        table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
+        _, cost = await self._in_thread(lambda: self._sample_connections(table, owned))
         if self._refusals.watched and time.monotonic() >= self._counters_due:
             began = time.process_time()
             self._refusals.compare(await self._dataplane.counters(), time.monotonic())
@@ -269,7 +270,7 @@ class Diagnosis(Component):
         self._set_problems("connections", merged((*problems, *self._refusals.problems())))
         return cost
 
-    def _sample_connections(self) -> None:
+    def _sample_connections(self, table: Table, owned: frozenset[ServiceKey]) -> None:
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
             self._tracker.update(sample := read_sample(self._dataplane.name))
@@ -282,8 +283,8 @@ class Diagnosis(Component):
                         for each in sample
                         if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
                     }
-        self._stamp, mirror = stamp, self._writer.mirror
-        self._refusals.find_suspects(mirror.entries, self._tracker, mirror.owned.__contains__)
+        self._stamp = stamp
+        self._refusals.find_suspects(table, self._tracker, owned.__contains__)
         self._tracker.reset.clear()
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:

@@ -15,7 +15,7 @@ from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capa
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
-from keepalive_py.observer.source import Source
+from keepalive_py.observer.source import Reading, Source
 from keepalive_py.observer.targets import Members, Way, is_observable, names_of
 from keepalive_py.observer.totals import Totals
 from keepalive_py.observer.watch import Pools, Watch
@@ -140,15 +140,15 @@ class Observer(Component):
     async def _read(self) -> list[Problem]:
         totals, barred = self.totals, await self._barred()
 
-        def read() -> list[Problem]:
+        def read(source: Source) -> tuple[Reading, float]:
             began = time.thread_time()
-            totals.update(self._source.read_all(), barred)
-            problems = list(self._lost_syns(totals))
-            self._read_pause = max(READ_INTERVAL, int(READ_PAUSE * (time.thread_time() - began)))
-            return problems
+            return source.read_all(), time.thread_time() - began
 
         with short_switch_interval():
-            return await asyncio.to_thread(read)
+            reading, cost = await asyncio.to_thread(read, self._source)
+        await totals.update(reading, barred)
+        self._read_pause = max(READ_INTERVAL, int(READ_PAUSE * cost))
+        return list(self._lost_syns(totals))
 
     def _lost_syns(self, totals: Totals) -> Iterator[Problem]:
         for service, (arrived, sent) in totals.lost.items():

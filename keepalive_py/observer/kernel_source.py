@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
-from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataplane import IPVS, NFTABLES, flows
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
@@ -17,7 +17,7 @@ from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.kernel_resources import CLIENTS_TABLE, OBSERVER_BEAT
+from keepalive_py.kernel_resources import CLIENTS_TABLE, DISCARD_PORT
 from keepalive_py.net import Protocol
 from keepalive_py.observer import rules
 from keepalive_py.observer.relay import Relay
@@ -30,7 +30,6 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 POLL_INTERVAL, MAX_POLL_INTERVAL = 0.05, 0.25  # s
 POLL_PAUSE: Final = 50  # times the processor time of the last poll
-DISCARD: Final = 9  # the port; our rule drops the heartbeat before it gets there
 
 
 class KernelSource(Sockets):
@@ -54,9 +53,15 @@ class KernelSource(Sockets):
             raise KeepaliveError(f"the kernel does not see the packets of the dataplane {self._dataplane}")
         self._namespace = config.global_defs.net_namespace_ipvs
         if members is not self._members:
+            blocks = [service.vs for service in members.services]
             with short_switch_interval():
-                self._base, self._exempt = await asyncio.to_thread(self._build, config, members)
+                self._base, self._exempt = await asyncio.to_thread(
+                    self._build, config, blocks, members.by_way
+                )
             self._members, self._released = members, None
+            if self._heartbeat is not None:  # its mark may change
+                self._heartbeat.close()
+                self._heartbeat = None
         if released != self._released:
             self._wanted, self._released = rules.with_released(self._base, released), released
         await self._table.write(self._wanted, self._namespace)
@@ -64,12 +69,14 @@ class KernelSource(Sockets):
             self._reader = NamedTable(CLIENTS_TABLE, self._namespace)
             self._reader.codec = self._table.kernel.codec
         if any(service.vs.redispatch for service in members.services):
-            self._heartbeat = self._heartbeat or Heartbeat(OBSERVER_BEAT, DISCARD, self._namespace)
+            mark = 1 << config.global_defs.mark_bit
+            self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
             if not await self._table.use(partial(_hears, self._heartbeat)):
                 raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
-    def _build(self, config: Config, members: Members) -> tuple[Objects, list[ServiceKey]]:
-        blocks = [service.vs for service in members.services]
+    def _build(
+        self, config: Config, blocks: list[VirtualServer], servers: rules.Names
+    ) -> tuple[Objects, list[ServiceKey]]:
         methods = {rs.forwarding for vs in blocks for rs in vs.real_servers}
         options = rules.Options(
             in_ipvs=self._dataplane == IPVS,
@@ -77,11 +84,12 @@ class KernelSource(Sockets):
             is_tracked=self._dataplane != IPVS or methods == {Forwarding.FNAT},
             has_syn_proxy=any(vs.syn_proxy for vs in blocks),
             redispatches=any(vs.redispatch for vs in blocks),
+            mark=1 << config.global_defs.mark_bit,
         )
         exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
         of_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
         observed = (key for vs in blocks for key in service_keys(vs, config))
-        return rules.table(members.by_way, observed, options, of_tcp), of_tcp
+        return rules.table(servers, observed, options, of_tcp), of_tcp
 
     async def waiting(self) -> dict[Target, float]:
         await asyncio.sleep(self._pause)

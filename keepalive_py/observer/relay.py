@@ -1,8 +1,9 @@
 """Takes checks and probes to the virtual address of a DR or TUN server.
 
-A socket connects to the server's own address, with a mark that stands for a path. So routing, conntrack and
-the firewall see an ordinary check, and the node may or may not have the virtual address. The relay gets each
-packet from a queue as it leaves, and each answer as it arrives, and changes the address.
+A socket connects to the server's own address. So routing, conntrack and the firewall see an ordinary check,
+and the node may or may not have the virtual address. The relay gets each packet from a queue as it leaves,
+and each answer as it arrives, and changes the address. It knows a connection by its ends, which the check has
+announced with its ticket: see `probing.sockets.ask_for_relay`.
 
 The kernel finds the neighbour by the destination in the packet, unless the route names it. That of a raw
 socket does, so a packet of DR is sent once more from there. A rule at the egress hook could do without, but
@@ -15,32 +16,42 @@ import asyncio
 import contextlib
 import socket
 import struct
-import time
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.component import Component
-from keepalive_py.config.keywords.clients import DIRECT, ServicePath, path_to, relayed_checks
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.keywords.clients import DIRECT, path_to, relayed_checks
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.dataplane import DPVS, IPVS
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
 from keepalive_py.kernel.packet_queue import PacketQueue, Queued
-from keepalive_py.kernel_resources import PREROUTING, PROBE_MARK, RELAY_TABLE, RESENT_MARK, Hooks
+from keepalive_py.kernel_resources import (
+    DISCARD_PORT,
+    PREROUTING,
+    RELAY_TABLE,
+    RELAYED_PRIORITY,
+    Hooks,
+)
 from keepalive_py.net import Address, Family, Protocol, family_of
-from keepalive_py.observer.relay_flows import FLOW_TIME, Flows, Segment, on_the_wire
-from keepalive_py.problem import Problem
+from keepalive_py.observer.relay_flows import FLOW_TIME, Flows, Route, Segment, on_the_wire
+from keepalive_py.probing import Engine
+from keepalive_py.problem import Problem, merged
+from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 
 __all__ = ["Relay"]
 
+MAX_ANNOUNCED: Final = 1 << 17  # connections whose SYN has not come
 FAILURE: Final = Problem(
     "check_not_via_service",
     "checks and probes cannot reach the virtual address of DR and TUN servers; checks go to their own",
@@ -48,72 +59,111 @@ FAILURE: Final = Problem(
 )
 
 
+MISSED: Final = Unknown(Reason.LOCAL_ERROR, "the check has missed its path to the virtual address")
+MISSED_REMEDY: Final = "let the firewall pass these checks and UDP to 127.0.0.1, or choose another `mark_bit`"
+ORDINARY: Final = "a check does not travel as the packets of clients do"
+ORDINARY_REMEDY: Final = "give this virtual server `check_via_service off`"
+
+
 class Relay(Component):
     """The component. `dataplane` is the name of the dataplane."""
 
     name = "relay"
 
-    def __init__(self, dataplane: str, capabilities: Capabilities, keeper: TableKeeper) -> None:
+    def __init__(
+        self, dataplane: str, capabilities: Capabilities, keeper: TableKeeper, engine: Engine
+    ) -> None:
+        self._clock, engine.review = engine.clock, self._review
         self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition, self._gaps = Condition(), Condition()
-        self._paths: dict[int, ServicePath] = {}  # of checks, by their mark
-        self._probes: dict[bytes, ServicePath] = {}  # by their server and our port
+        self._routes: dict[bytes, Route] = {}  # of checks, by their ticket
+        self._missed: dict[bytes, Problem] = {}  # likewise
+        self._announced: dict[bytes, Route] = {}  # by their server and our port
         self._flows = Flows()
         self._opened = contextlib.ExitStack()
         self._queue: PacketQueue | None = None
         self._table = KeptTable(keeper, RELAY_TABLE, self._condition)
         self._senders: dict[int, socket.socket] = {}
-        self._families: set[Family] = set()
+        self._servers: set[Address] = set()
+        self._mark = 0
         self._is_apart = False
 
     async def prepare(self, config: Config) -> None:
         """The checks of both configurations run during a reload."""
-        await self._follow(config, self._paths)
+        await self._follow(config, self._routes, self._servers)
 
     async def configure(self, config: Config) -> None:
-        await self._follow(config, {})
+        await self._follow(config, {}, set())
 
-    async def _follow(self, config: Config, former: dict[int, ServicePath]) -> None:
-        paths, families, gaps = dict(former), set(self._families if former else ()), []
+    async def _follow(self, config: Config, routes: dict[bytes, Route], servers: set[Address]) -> None:
+        routes, servers, gaps = dict(routes), set(servers), []
         for vs in config.virtual_servers:
             for rs in vs.real_servers if vs.observe_clients or vs.check_via_service else ():
                 if rs.forwarding in DIRECT:
-                    families.add(rs.endpoint.family)
-            for path, obstacle in relayed_checks(vs, config):
-                if path is not None and paths.setdefault(path.mark, path) != path:
-                    obstacle = f"its mark is also that of {paths[path.mark].virtual}"
-                if obstacle:
-                    what = "a check does not travel as the packets of clients do"
-                    remedy = "give this virtual server `check_via_service off`"
-                    gaps.append(Problem(FAILURE.kind, what, vs_name(vs), obstacle, remedy))
+                    servers.add(rs.endpoint.address)
+            for check, obstacle in relayed_checks(vs):
+                if check.service_path is None:
+                    gaps.append(Problem(FAILURE.kind, ORDINARY, vs_name(vs), obstacle, ORDINARY_REMEDY))
+                else:
+                    ticket, route = check.ticket(), Route(check.target.address.packed, check.service_path)
+                    routes[ticket] = self._routes.get(ticket, route)
+                    routes[ticket].where = vs_name(vs)
         self._gaps.set(dict.fromkeys(gaps))
-        self._paths, self._families = paths, families
+        self._routes, self._servers, self._mark = routes, servers, 1 << config.global_defs.mark_bit
+        self._missed = {ticket: each for ticket, each in self._missed.items() if ticket in routes}
         self._is_apart = config.global_defs.net_namespace_ipvs is not None
         is_impossible = any(map(self._capabilities.lack, (RELAYED_CHECKS, RELAYED_PROBES)))
-        if families and self._is_active and not is_impossible:
+        if servers and self._is_active and not is_impossible:
             await self._condition.keep(self._keep, FAILURE)
         else:
             await self.close(keep_table=False)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
-        self._queue, self._senders = None, {}
+        self._queue, self._senders, self._missed = None, {}, {}
         with self._opened:
             await self._table.close(keep_table=False)
+
+    def problems(self) -> list[Problem]:
+        return merged(dict.fromkeys(self._missed.values()))
+
+    def _review(self, check: NetworkCheckConfig, verdict: Verdict, started: float) -> Verdict:
+        """A check that has missed its path removes no server, which may listen on the virtual address alone.
+        It adds one only at its second miss: the first may come from a reload of the firewall."""
+        route = self._routes.get(ticket := check.ticket())
+        if route is None or self._queue is None or self._condition.problems or isinstance(verdict, Unknown):
+            return verdict
+        had_missed, route.has_missed = route.has_missed, route.sent_at < started
+        if not route.has_missed:
+            self._missed.pop(ticket, None)
+            return verdict
+        if check.KIND == "PYTHON_CHECK" and not route.was_announced:
+            evidence = f"{check.label()} opens no TCP connection to its server with Python's sockets"
+            self._report(ticket, Problem(FAILURE.kind, ORDINARY, route.where, evidence, ORDINARY_REMEDY))
+            return verdict
+        what = "a check misses its path to the virtual address, and removes no server"
+        evidence = f"no packet of {check.KIND} for {check.target.address} has passed the relay"
+        self._report(ticket, Problem(FAILURE.kind, what, route.where, evidence, MISSED_REMEDY))
+        return verdict if had_missed and isinstance(verdict, Passed) else MISSED
+
+    def _report(self, ticket: bytes, problem: Problem) -> None:
+        if not self._missed:
+            log.condition(problem.kind, f"Problem: {problem}; remedy: {problem.remedy}")
+        self._missed[ticket] = problem
 
     @contextlib.contextmanager
     def carrying(self, probe: socket.socket, virtual: Address, rs: RealServer) -> Iterator[None]:
         """Take the connection of a bound socket to a virtual address. Raises KeepaliveError, OSError."""
         if self._queue is None or self._condition.problems or self._is_apart:
             raise KeepaliveError("probes cannot reach the virtual address of a DR or TUN server")
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, PROBE_MARK)
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
         name = rs.endpoint.address.packed + probe.getsockname()[1].to_bytes(2)
-        self._probes[name] = path_to(virtual, rs)
+        self._announced[name] = Route(rs.endpoint.address.packed, path_to(virtual, rs))
         try:
             yield
         finally:
-            self._probes.pop(name, None)
+            self._announced.pop(name, None)
 
     async def _keep(self) -> None:
         loop = asyncio.get_running_loop()
@@ -121,49 +171,59 @@ class Relay(Component):
             self._queue = queue = self._opened.enter_context(contextlib.closing(PacketQueue()))
             loop.add_reader(queue.fileno(), queue.serve, self._relay)
             self._opened.callback(loop.remove_reader, queue.fileno())
-        for family in self._families - self._senders.keys():
+        for family in set(map(family_of, self._servers)) - self._senders.keys():
             sender = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW)
-            self._opened.enter_context(sender).setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT_MARK)
-            self._senders[family] = sender
-        await self._table.write(
-            _table((PROBE_MARK, RESENT_MARK, *self._paths), self._families, self._queue.number)
-        )
+            self._senders[family] = self._opened.enter_context(sender)
+        for sender in self._senders.values():
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, struct.pack("=I", self._mark))
+        await self._table.write(_table(self._servers, self._mark, self._queue.number))
 
     def _relay(self, queued: Queued) -> bytes | None:
         """Return the packet that goes on, or None."""
-        segment = Segment.decode(queued.packet)
-        self._flows.expire(time.monotonic())
+        segment, now = Segment.decode(queued.packet), self._clock()
+        self._flows.expire(now)
+        if queued.packet[0] >> 4 == 4 and queued.packet[9] == Protocol.UDP:
+            self._announce(segment.body[8:10], segment.body[10:])
+            return None
         if queued.hook == PREROUTING:
             return self._flows.restore(segment) or queued.packet
-        new = self._paths.get(queued.mark)
-        if queued.mark == PROBE_MARK:
-            new = self._probes.get(segment.destination + segment.body[:2])
-        path = self._flows.path_of(segment, new)
-        if path is None:
+        is_resent = bool(queued.mark & self._mark)
+        name = segment.destination + segment.body[:2]
+        new = self._announced.pop(name, None) if segment.is_syn and not is_resent else None
+        route = self._flows.route_of(segment, new)
+        if route is None:
             return queued.packet
-        if path.tunnel is not None or queued.mark == RESENT_MARK:
-            return on_the_wire(segment, path)
+        if route.path.tunnel is not None or is_resent:
+            route.sent_at = now
+            return on_the_wire(segment, route.path)
         server = ip_address(segment.destination)
         with contextlib.suppress(OSError):  # TCP repeats it
             self._senders[family_of(server)].sendto(queued.packet, (str(server), 0))
         return None
 
+    def _announce(self, port: bytes, ticket: bytes) -> None:
+        if (route := self._routes.get(ticket)) is not None:
+            if len(self._announced) >= MAX_ANNOUNCED:
+                self._announced.clear()
+            self._announced[route.server + port], route.was_announced = route, True
 
-def _table(marks: Collection[int], families: Collection[Family], number: int) -> Objects:
-    built = Objects(sets={"marks": Set((rule.MARK,))})
-    built.elements["marks"] = {struct.pack("=I", mark): MEMBER for mark in marks}
-    arrive, leave = [], []
-    for family in sorted(families):
+
+def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
+    built, queue = Objects(), rule.queue_to(number)
+    asks, is_resent = rule.has_number(rule.PRIORITY, RELAYED_PRIORITY), rule.has_bits(rule.MARK, mark)
+    is_ticket = rule.only(Family.INET) + asks + rule.on_loopback(rule.OUTPUT_INTERFACE, DISCARD_PORT)
+    arrive, leave = [], [is_ticket + queue]
+    for family in sorted(set(map(family_of, servers))):
         source, source_port, destination, port = rule.ENDS[family]
-        name, tcp = f"asking{DIGIT[family]}", rule.only(family, Protocol.TCP)
-        built.sets[name] = Set((source, source_port, port), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT)
-        note = rule.load(source, source_port, port) + rule.keep_in(name, FLOW_TIME)
-        leave.append(tcp + rule.load(rule.MARK) + rule.is_in("marks") + note + rule.queue_to(number))
-        arrive.append(
-            tcp + rule.load(destination, port, source_port) + rule.is_in(name) + rule.queue_to(number)
-        )
-    built.chains = {
-        "arrive": Chain(tuple(arrive), Hooks.RELAY_ANSWER),
-        "leave": Chain(tuple(leave), Hooks.RELAY_REQUEST),
-    }
+        ours, asking = f"servers{DIGIT[family]}", f"asking{DIGIT[family]}"
+        built.sets[ours] = Set((destination,))
+        built.elements[ours] = {each.packed: MEMBER for each in servers if family_of(each) is family}
+        built.sets[asking] = Set((source, source_port, port), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT)
+        tcp, ends = rule.only(family, Protocol.TCP), rule.load(source, source_port, port)
+        note = ends + rule.keep_in(asking, FLOW_TIME) + rule.set_number(rule.PRIORITY, 0)
+        leave.append(tcp + asks + rule.load(destination) + rule.is_in(ours) + note + queue)
+        leave.append(tcp + is_resent + ends + rule.is_in(asking) + queue)
+        arrive.append(tcp + rule.load(destination, port, source_port) + rule.is_in(asking) + queue)
+    built.chains["arrive"] = Chain(tuple(arrive), Hooks.RELAY_ANSWER)
+    built.chains["leave"] = Chain(tuple(leave), Hooks.RELAY_REQUEST)
     return built

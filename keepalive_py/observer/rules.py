@@ -27,7 +27,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN, Field, load
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, SLOT, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
-from keepalive_py.kernel_resources import OBSERVER_BEAT, PROXIED, Hooks
+from keepalive_py.kernel_resources import DISCARD_PORT, MARK_BIT, PROXIED, Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.observer.targets import Way
 from keepalive_py.plan.table import ServiceKey
@@ -66,6 +66,7 @@ class Options(NamedTuple):
     is_tracked: bool  # conntrack follows all services
     has_syn_proxy: bool
     redispatches: bool
+    mark: int = 1 << MARK_BIT  # of the heartbeat
 
 
 class Packet(NamedTuple):
@@ -100,7 +101,8 @@ def table(
             leave += rules.requests("count", waits=False, counts=True)
         forward += rules.answers() if way.sees_answers else ()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
-    beat = rule.has_number(rule.MARK, OBSERVER_BEAT) + CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
+    beat = rule.has_bits(rule.MARK, options.mark) + rule.on_loopback(rule.OUTPUT_INTERFACE, DISCARD_PORT)
+    beat += CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
     built.chains["output"] = Chain((*output, beat + rule.DROP), Hooks.HANDSHAKES_OUT)
     if forward:
         built.chains["forward"] = Chain((IS_PLAIN + ACCEPT, *forward), Hooks.HANDSHAKES)

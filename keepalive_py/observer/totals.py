@@ -1,4 +1,4 @@
-"""The handshakes of all servers, and the SYNs that reach none. Pure."""
+"""The handshakes of all servers, and the SYNs that reach none."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from keepalive_py.observer.source import Reading
 from keepalive_py.observer.targets import Members
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.switch_interval import TimeSlice
 
 MAX_KEYS: Final = 256  # of a group whose SYNs are counted on arrival
 MIN_SYNS: Final = 3  # of one comparison
@@ -34,10 +35,12 @@ class Totals:
         self._compared: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
 
-    def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
+    async def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
         """`barred` are the packets that access lists have dropped, by service."""
         begun, completed, sent = Counter[ServerState](), Counter[ServerState](), Counter[ServiceState]()
+        time_slice = TimeSlice()
         for target, count in reading.begun.items():
+            await time_slice.checkpoint()
             for service, server in self._members.of(target):
                 begun[server] += count
                 completed[server] += reading.completed.get(target, 0)
@@ -49,6 +52,7 @@ class Totals:
                 reading.arrived.get(key, 0) - (barred.get(str(key), 0) if barred else 0) for key in keys
             )
             self._compare(service, arrived, sent[service])
+            await time_slice.checkpoint()
 
     def _compare(self, service: ServiceState, *counts: int) -> None:
         before = self._compared.setdefault(service, (counts[0], counts[1]))

@@ -6,7 +6,7 @@ import time
 import traceback
 from collections.abc import Callable, Hashable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
@@ -16,7 +16,7 @@ from keepalive_py.net import Endpoint
 from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
 from keepalive_py.probing.icmp_limits import IcmpLimits
-from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription
+from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscription, has_same_source
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
 from keepalive_py.probing.reactor import MAX_EVENTS, NO_DEADLINE, Loop, Reactor
@@ -85,6 +85,8 @@ class Engine:
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self.start_call: StartCall | None = None  # set by `python_checks`
+        # Gets the verdict of a check with a `service_path`, and when it started. Set by the relay.
+        self.review: Callable[[Any, Verdict, float], Verdict] = lambda check, verdict, started: verdict
         self.after_round: Callable[[], None] = lambda: None
         self._registry = registry
         self._queue = StartQueue(limits or Limits(), self.statistics)
@@ -143,7 +145,11 @@ class Engine:
         job = self._shared_jobs.get(number)
         if job is None:
             job = self._shared_jobs[number] = Job(self, checker, check, number)
-        elif job.config.KIND != check.KIND or checker.sharing_key(job.config) != key:
+        elif (
+            job.config.KIND != check.KIND
+            or checker.sharing_key(job.config) != key
+            or not has_same_source(job.config, check)
+        ):
             return Job(self, checker, check, None)
         return job
 
@@ -261,6 +267,8 @@ class Engine:
     def on_finished(self, job: Job, verdict: Verdict) -> None:
         """Report the verdict to the subscriptions that are due, and schedule the next run."""
         statistics, started, ended = self.statistics, job.started, self.clock()
+        if job.path is not None:
+            verdict = self.review(job.config, verdict, started)
         is_child = job.checker.child
         job.running = job.is_retry = False
         statistics.in_flight -= 1

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from keepalive_py.checkers.operations import Checker, Probe
-from keepalive_py.config.blocks.check import CheckConfig
+from keepalive_py.checkers.operations import Checker, Probe, source_of
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
 from keepalive_py.probing.connect_run import ConnectRun
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
         def on_finished(self, job: Job, verdict: Verdict) -> None: ...
 
 
-__all__ = ["Job", "Limits", "Report", "StartQueue", "Subscription"]
+__all__ = ["Job", "Limits", "Report", "StartQueue", "Subscription", "has_same_source"]
 
 # A probe starts in the tick next to its due time, not after it: so the mean interval is the configured one.
 TICK_TOLERANCE: Final = TICK / 2
@@ -39,6 +39,13 @@ MIN_OVERDUE: Final = 1.0  # s
 
 # (verdict, started, ended) -> seconds until the next run.
 Report = Callable[[Verdict, float, float], float]
+
+
+def has_same_source(one: CheckConfig, other: CheckConfig) -> bool:
+    """The identity of a check, which the saved health fixes, does not have all of its source."""
+    if isinstance(one, NetworkCheckConfig) and isinstance(other, NetworkCheckConfig):
+        return source_of(one) == source_of(other)
+    return True
 
 
 class Subscription:
@@ -94,6 +101,7 @@ class Job:
         "key",
         "max_duration",
         "memory",
+        "path",
         "probe_run",
         "queued",
         "running",
@@ -108,6 +116,7 @@ class Job:
         self.checker = checker
         self.config = config
         self.key = key
+        self.path = config.service_path if isinstance(config, NetworkCheckConfig) else None
         self.memory: Any = None
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
         self.subscriptions: list[Subscription] = []

@@ -4,16 +4,26 @@ from __future__ import annotations
 
 import errno
 import socket
+from contextlib import suppress
 from functools import cache
 from socket import SocketType
 from struct import Struct
 from typing import Any, Final
 
 from keepalive_py.checkers.operations import ANYWHERE, Source
-from keepalive_py.net import Endpoint
+from keepalive_py.kernel_resources import DISCARD_PORT, RELAYED_PRIORITY
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.probing.errno_map import local_error
 
-__all__ = ["IP_RECVERR", "SockAddr", "encode_sockaddr", "open_probe_socket", "open_socket", "sockaddr"]
+__all__ = [
+    "IP_RECVERR",
+    "SockAddr",
+    "ask_for_relay",
+    "encode_sockaddr",
+    "open_probe_socket",
+    "open_socket",
+    "sockaddr",
+]
 
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
@@ -101,15 +111,37 @@ def set_source(sock: SocketType, source: Source) -> None:
             step = f"source address {source.address}"
             if source.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            elif sock.type == socket.SOCK_STREAM and has_late_port():
+            elif sock.type == socket.SOCK_STREAM and not source.ticket and has_late_port():
                 # The port is chosen at connect(2), so that one port serves many targets.
                 sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
-            sock.bind(sockaddr(Endpoint(source.address, source.port), source.interface))
+            _bind(sock, source.address, source)
+        if source.ticket and sock.type == socket.SOCK_STREAM:
+            step = "source port"
+            if not sock.getsockname()[1]:
+                sock.bind(("", 0))
+            ask_for_relay(sock, sock.getsockname()[1], source.ticket)
     except OSError as error:
-        if source.is_optional and error.errno == errno.EADDRNOTAVAIL:
-            return
         sock.close()
         raise local_error(error.errno or 0, step) from None
+
+
+def _bind(sock: SocketType, address: Address, source: Source) -> None:
+    try:
+        sock.bind(sockaddr(Endpoint(address, source.port), source.interface))
+    except OSError as error:
+        if not source.is_optional or error.errno != errno.EADDRNOTAVAIL:
+            raise
+
+
+def ask_for_relay(sock: SocketType, port: int, ticket: bytes) -> None:
+    """Have the next connection of a socket from this local port take the path of a check.
+
+    The ticket reaches the relay through the same queue as the packets, and so before the SYN. That needs no
+    privilege. If it is lost, the relay notices."""
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM | FLAGS) as messenger:
+        for each in (sock, messenger):
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
+        messenger.sendto(port.to_bytes(2) + ticket, ("127.0.0.1", DISCARD_PORT))
 
 
 @cache

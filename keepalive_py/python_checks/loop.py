@@ -1,7 +1,8 @@
 """The event loop of a worker. It knows the run that each callback belongs to, and how long it was held up.
 
 The tasks, timers and threads of a run inherit CURRENT. With it the connections of any library get the source
-of their check (`bindto`, `bind_if`, `fwmark`), and those of our clients its address and `sni_name`.
+of their check (`bindto`, `bind_if`, `fwmark`, its path), and those of our clients its address and
+`sni_name`.
 """
 
 from __future__ import annotations

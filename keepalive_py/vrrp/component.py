@@ -244,7 +244,7 @@ class VrrpComponent(Component):
         """Hand the addresses over before the services end."""
         keep = self._options.keeps_addresses()
         if keep and self._masters:
-            await asyncio.to_thread(save_masters, self._options.state, self._masters)
+            await asyncio.to_thread(save_masters, self._options.state, set(self._masters))
         await self._stop_worker(keep=keep)
 
     async def close(self, *, keep_table: bool) -> None:

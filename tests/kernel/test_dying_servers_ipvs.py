@@ -3,8 +3,10 @@
 import pytest
 from lab.death_cases import *  # noqa: F403
 from lab.death_cases import NO_CHECKS, kill_under_traffic, require_loadable
-from lab.deaths import PORT
+from lab.deaths import PORT, set_rules
 from lab.topology import GUE_PORT, VIP
+
+from keepalive_py.lab.waiting import equal, eventually
 
 GUE = f"TUN type gue port {GUE_PORT}"
 
@@ -80,3 +82,23 @@ def test_an_ejection_spares_the_clients_of_another_service(make_pool):
     pool.wait_for_line("Ejecting")
     assert pool.ask(port=81) == name
     assert ":81" in pool.problems()["flows_not_moved"]
+
+
+def test_a_check_that_misses_its_path_is_reported_and_removes_no_server(make_pool):
+    """The servers listen on the virtual address alone, so any other way fails."""
+    pool = make_pool("DR")
+    for host in pool.hosts:
+        pool.fail(host, "hidden")
+        pool.listen(host, VIP[4])
+    pool.node.ip("route add local default dev lo table 9", "rule add pref 9 fwmark 0x200/0xf00 lookup 9")
+    set_rules(pool.node, "meta mark set meta mark & 0xffff", hook="output")
+    lines = "check_via_service", "delay_loop 0.3", "warmup 0"
+    text = pool.text(*lines, check_port=PORT, check="connect_timeout 5\nretry 0")
+    pool.run(text)
+    eventually(lambda: "misses its path" in str(pool.problems()), within=40, what=pool.daemon.tail)
+    assert pool.ask().startswith("rs")
+    pool.run("global_defs {\nmark_bit 6\n}\n" + text)
+    equal(pool.problems, {}, within=40, what=pool.daemon.tail)
+    assert not pool.logged("Removing service")
+    pool.fail(pool.hosts[1], "hidden")
+    pool.wait_for_line("Removing service")

@@ -30,7 +30,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.kernel_resources import REPLICATION_BEAT
+from keepalive_py.kernel_resources import MARK_BIT
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
@@ -819,7 +819,7 @@ def test_other_programs_get_their_datagrams_on_loopback_and_no_heartbeat(pair, f
     with (
         space.call(socket.socket, family, socket.SOCK_DGRAM) as listener,
         space.call(socket.socket, family, socket.SOCK_DGRAM) as sender,
-        contextlib.closing(Heartbeat(REPLICATION_BEAT, 4784, str(space.path))) as heartbeat,
+        contextlib.closing(Heartbeat(1 << MARK_BIT, 4784, str(space.path))) as heartbeat,
     ):
         listener.bind((address, port))
         listener.settimeout(TIMEOUT)

@@ -77,6 +77,8 @@ def test_the_manual_shows_the_declaration():
     for numbers in (ours.LABELS, ours.LOG_GROUPS, ours.QUEUES):
         assert f"| {numbers[0]} to {numbers[-1]} |" in text
     assert f"| {ours.PROXIED:#x} |" in text
+    assert f"| bit {ours.MARK_BIT}," in text
+    assert f"| {ours.RELAYED_PRIORITY} |" in text
     assert f"| {ours.TC_PRIORITY} |" in text
 
 

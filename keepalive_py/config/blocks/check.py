@@ -6,11 +6,14 @@ registry.
 
 from __future__ import annotations
 
+import hashlib
+import zlib
 from collections.abc import Mapping, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.config.keywords import guards
+from keepalive_py.config.keywords.forwarding import Tunnel
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import (
     UNSET,
@@ -187,6 +190,19 @@ def same_family(address: Address, draft: Draft) -> Address:
     return address
 
 
+class ServicePath(NamedTuple):
+    """How a client's packets reach a server: by DR, or through a `tunnel`."""
+
+    virtual: Address
+    tunnel: Tunnel | None
+
+    @property
+    def checksum(self) -> int:
+        """Stands for the path in the identity of a check. The saved health has it, so it cannot change."""
+        tunnel = self.tunnel and (self.tunnel.type.value, self.tunnel.port, self.tunnel.checksum.value)
+        return zlib.crc32(self.virtual.packed + repr(tunnel).encode()) & 0x3FF33FFF | 0x40000000
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkCheckConfig(CheckConfig):
     """A check over the network. `target` is the resolved connect_ip and connect_port."""
@@ -227,6 +243,13 @@ class NetworkCheckConfig(CheckConfig):
     fwmark: int = keyword(
         "fwmark", Integer(0, UINT32, lenient=True), default=0, doc="Firewall mark of the check's packets."
     )
+    service_path: ServicePath | None = None  # from check_via_service, for DR and TUN
+
+    def ticket(self) -> bytes:
+        """Return the name by which the check asks the relay for its `service_path`, the same in each
+        process."""
+        name = repr((self.KIND, self.label(), self.target, self.service_path))
+        return hashlib.blake2b(name.encode(), digest_size=12).digest()
 
     def identity(self) -> tuple[object, ...]:
         return (
@@ -236,7 +259,7 @@ class NetworkCheckConfig(CheckConfig):
             self.bind_port,
             self.bind_if,
             self.connect_timeout,
-            self.fwmark,
+            self.fwmark if self.service_path is None else self.service_path.checksum,
         )
 
 

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
-from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
-from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, ServicePath
+from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Switch
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address, Endpoint, Protocol, family_of
 
 if TYPE_CHECKING:
-    from keepalive_py.config.model import Config, RealServer, VirtualServer, VirtualServerGroup
+    from keepalive_py.config.model import RealServer, VirtualServer, VirtualServerGroup
 
 NAMES: Final = ("observe_clients", "redispatch", "check_via_service")
 DIRECT: Final = (Forwarding.DR, Forwarding.TUN)
 NOT_RELAYED: Final = ("UDP_CHECK", "DNS_CHECK", "PING_CHECK", "AGENT_CHECK")  # an agent is not the service
-# Without the bits to which the rules of Kubernetes and Tailscale react.
-MARK_BITS, MARK_BASE = 0x3FF33FFF, 0x40000000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,25 +50,12 @@ class ClientKeywords:
     )
 
 
-class ServicePath(NamedTuple):
-    """How a client's packets reach a server: by DR, or through a `tunnel`."""
-
-    virtual: Address
-    tunnel: Tunnel | None
-
-    @property
-    def mark(self) -> int:
-        """The firewall mark by which a check asks for this path."""
-        tunnel = self.tunnel and (self.tunnel.type.value, self.tunnel.port, self.tunnel.checksum.value)
-        return zlib.crc32(self.virtual.packed + repr(tunnel).encode()) & MARK_BITS | MARK_BASE
-
-
 def path_to(virtual: Address, rs: RealServer) -> ServicePath:
     return ServicePath(virtual, rs.tunnel if rs.forwarding is Forwarding.TUN else None)
 
 
 def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualServerGroup | None) -> None:
-    """Apply the defaults, and give the checks of DR and TUN the mark of their path."""
+    """Apply the defaults, and give the checks of DR and TUN their path."""
     values = draft.values
     if values.get("observe_clients") is False:
         values.setdefault("redispatch", False)
@@ -84,34 +68,33 @@ def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualSer
             values[name] = False
     values["observe_clients"] |= values["redispatch"]
     if values["check_via_service"]:
-        values["real_servers"] = [_marked(rs, values["endpoint"], group) for rs in values["real_servers"]]
+        values["real_servers"] = [_with_paths(rs, values["endpoint"], group) for rs in values["real_servers"]]
 
 
-def relayed_checks(vs: VirtualServer, config: Config) -> Iterator[tuple[ServicePath | None, str]]:
-    """Yield for each check that should reach a virtual address its path, or why it has none."""
+def relayed_checks(vs: VirtualServer) -> Iterator[tuple[NetworkCheckConfig, str]]:
+    """Yield each check that should reach a virtual address, and why it has no path, or ""."""
     for rs in vs.real_servers if vs.check_via_service else ():
         for check in rs.checks:
             if isinstance(check, NetworkCheckConfig) and _is_relayed(check, rs):
-                path = _find_path(rs, vs.endpoint, config.groups.get(vs.group or ""))
-                if path is None:
-                    yield None, "the file has no virtual address in the family of its server"
-                elif check.fwmark != path.mark:
-                    yield None, f"{check.KIND} has a fwmark of its own"
+                if check.service_path is not None:
+                    yield check, ""
+                elif check.fwmark:
+                    yield check, f"{check.KIND} has a fwmark of its own"
                 else:
-                    yield path, ""
+                    yield check, "the file has no virtual address in the family of its server"
 
 
-def _marked(rs: RealServer, endpoint: Endpoint | None, group: VirtualServerGroup | None) -> RealServer:
+def _with_paths(rs: RealServer, endpoint: Endpoint | None, group: VirtualServerGroup | None) -> RealServer:
     path = _find_path(rs, endpoint, group) if rs.forwarding in DIRECT else None
     if path is None:
         return rs
 
-    def marked(check: CheckConfig) -> CheckConfig:
+    def with_path(check: CheckConfig) -> CheckConfig:
         if isinstance(check, NetworkCheckConfig) and _is_relayed(check, rs) and not check.fwmark:
-            return replace(check, fwmark=path.mark)
+            return replace(check, service_path=path)
         return check
 
-    return replace(rs, checks=tuple(map(marked, rs.checks)))
+    return replace(rs, checks=tuple(map(with_path, rs.checks)))
 
 
 def _is_relayed(check: NetworkCheckConfig, rs: RealServer) -> bool:

@@ -229,12 +229,13 @@ class AccessLists(Component):
             return True
 
     def _write(self, is_changing: bool) -> None:
-        config, guarded, in_ipvs = self._policies.config, self._policies.guarded, self._dataplane == IPVS
+        source = self._policies  # once: a reload may replace it while this thread works
+        config, guarded, in_ipvs = source.config, source.guarded, self._dataplane == IPVS
         if self._tables is None:
             if not guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
             self._tables = AccessTables(self._namespace)
-        self._configured = policies = self._policies.by_service(in_ipvs=in_ipvs)
+        self._configured = policies = source.by_service(in_ipvs=in_ipvs)
         self._lingering = self._leaving() if is_changing else self._existing(self._leaving())
         policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)
         self._clients = rules.ClientSets(config, self._clients)

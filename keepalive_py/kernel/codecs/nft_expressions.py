@@ -77,6 +77,7 @@ ENDS: Final = {
 }
 SEQUENCE, TCP_FLAGS = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER), payload(TRANSPORT_HEADER, 13, 1)
 MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
+PRIORITY: Final = _keyed("meta", 2)
 INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) for key in (4, 5))
 # Rules name interfaces by these. nft(8) lists an index as a name too, but cannot load it while there is no
 # such interface, as at a boot.
@@ -309,6 +310,12 @@ def toggle_tcp_flags(flags: int) -> bytes:
 
 def has_number(field: Field, value: int, *, equal: bool = True) -> bytes:
     return load(field) + compare(struct.pack("=I", value), equal=equal)
+
+
+def on_loopback(interface: Field, port: int) -> bytes:
+    """Match the datagrams for a port that pass the loopback interface."""
+    is_for_port = of_protocol(Protocol.UDP) + load(DESTINATION_PORT) + compare(port.to_bytes(2))
+    return has_number(interface, 1) + is_for_port
 
 
 def set_number(field: Field, value: int) -> bytes:

@@ -25,7 +25,7 @@ from keepalive_py.kernel.raw_tcp import attach, to_port
 from keepalive_py.net import Address, Endpoint, family_of, parse_address
 from keepalive_py.probing.errno_map import LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
-from keepalive_py.probing.sockets import index_of, make_room, open_socket, sockaddr
+from keepalive_py.probing.sockets import ask_for_relay, index_of, make_room, open_socket, sockaddr
 from keepalive_py.wire.tcp import ACK, RST, SYN, Segment, encode
 
 __all__ = ["HalfOpenCheck", "HalfOpenSockets"]
@@ -49,6 +49,7 @@ class HalfOpenCheck:
         "_delay",
         "_segment",
         "_socket",
+        "_ticket",
         "address",
         "is_valid",
         "on_result",
@@ -59,7 +60,7 @@ class HalfOpenCheck:
 
     def __init__(self, syn_socket: SynSocket, request: SendSyn, on_result: OnResult) -> None:
         self._socket = syn_socket
-        self._delay = 0.0
+        self._delay, self._ticket = 0.0, request.source.ticket
         self.port = request.target.port
         self.address = sockaddr(Endpoint(request.target.address, 0), request.source.interface)
         self.is_valid = request.source.interface is None  # its index changes when it is created anew
@@ -70,6 +71,8 @@ class HalfOpenCheck:
 
     def start(self) -> None:
         """Send the SYN. `on_result` gets None for a SYN-ACK, or the failure."""
+        if self._ticket:
+            ask_for_relay(self._socket.raw, self._socket.source.port, self._ticket)
         try:
             self.send()
         except OSError as error:
@@ -107,7 +110,7 @@ class HalfOpenSockets:
 
     def prepare(self, request: SendSyn, on_result: OnResult) -> HalfOpenCheck:
         fixed = None if request.source.is_optional else request.source.address
-        key = (request.source, fixed or local_address(request))
+        key = (replace(request.source, ticket=b""), fixed or local_address(request))
         syn_socket = self._sockets.get(key)
         if syn_socket is not None and syn_socket.index != index_of(request.source.interface):
             self._sockets.pop(key).close()

@@ -17,6 +17,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.raw_tcp import RawPort
 from keepalive_py.probing.errno_map import LocalProbeError, classify_errno, local_error
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, Reactor
+from keepalive_py.probing.sockets import ask_for_relay
 from keepalive_py.wire.tcp import Client, SegmentKind, State
 
 __all__ = ["RawTcpProbe"]
@@ -39,6 +40,8 @@ class RawTcpProbe:
         self._is_sent = False
         self.slot = NOT_SCHEDULED
         self._port = _open_port(request)
+        if request.source.ticket:
+            ask_for_relay(self._port.raw, self._port.source.port, request.source.ticket)
         self._client = Client(
             self._port.source,
             request.target,

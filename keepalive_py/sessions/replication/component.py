@@ -58,6 +58,7 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
         local_ranges=(*(str(prefix) for prefix in block.local_ranges), *(str(address) for address in local)),
         copy_after=block.copy_after,
         pools=digest_of_pools(config),
+        mark=1 << config.global_defs.mark_bit,
         proxied=frozenset(
             endpoint.address.packed
             for vs in config.virtual_servers
@@ -127,7 +128,7 @@ class SessionReplicator(Component):
 
     async def _change_members(self) -> None:
         with log.attempt(self.name):
-            await asyncio.to_thread(self._cluster.save)
+            await self._cluster.save()
             if self._config is not None:
                 await self.configure(self._config)
 
@@ -201,7 +202,7 @@ class SessionReplicator(Component):
             return None, "`member_network` needs a `cluster` block"
         if not members:
             if self._settings is None:
-                await asyncio.to_thread(self._cluster.load)
+                await self._cluster.load()
             members = {*self._cluster.addresses, str(own)}
         settings = settings_of(config, block, own, members)
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -23,21 +24,21 @@ class ClusterMembers:
     may have lost etcd only. They are saved, so that a restart without etcd finds them."""
 
     def __init__(self, state: StateDirectory) -> None:
-        self._state = state
+        self._state, self._lock = state, asyncio.Lock()
         self._absent_since: dict[str, float] = {}  # by address; 0: it is there
 
     @property
     def addresses(self) -> tuple[str, ...]:
         return tuple(self._absent_since)
 
-    def load(self) -> None:
-        """Add the saved members. Blocks."""
-        for address in self._state.load(FILE, _parse) or ():
+    async def load(self) -> None:
+        """Add the saved members."""
+        for address in await asyncio.to_thread(self._state.load, FILE, _parse) or ():
             self._absent_since.setdefault(address, time.time())
 
-    def save(self) -> None:
-        """Blocks."""
-        self._state.save(FILE, {"members": sorted(self._absent_since)})
+    async def save(self) -> None:
+        async with self._lock:
+            await asyncio.to_thread(self._state.save, FILE, {"members": sorted(self._absent_since)})
 
     def update(self, nodes: Iterable[Mapping[str, Any]], now: float) -> bool:
         """Take what all nodes publish now, and return whether the members changed."""

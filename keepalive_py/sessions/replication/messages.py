@@ -17,6 +17,7 @@ from typing import Final
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
+from keepalive_py.kernel_resources import MARK_BIT
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.holdings import UNKNOWN
 
@@ -156,6 +157,7 @@ class Settings:
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
     certificates: bytes = b""  # digest of the three files: renewed ones are other settings
+    mark: int = 1 << MARK_BIT  # of the heartbeat
 
 
 @dataclass(frozen=True, slots=True)

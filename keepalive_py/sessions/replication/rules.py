@@ -23,6 +23,7 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import Final
 
+from keepalive_py.config.blocks.session_replication import PORT
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, FIN, RST, SYN
@@ -31,7 +32,6 @@ from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.kernel_resources import (
     LOG_GROUPS,
     PROXIED,
-    REPLICATION_BEAT,
     REPLICATION_TABLE,
     Hooks,
 )
@@ -91,7 +91,7 @@ def table(settings: Settings) -> Objects:
             rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
             _flags(SYN, SYN | ACK) + ACCEPT,
             _flags(RST, RST) + ACCEPT,
-            _add_heartbeat(built),
+            _add_heartbeat(built, settings.mark),
             # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
             *((TCP + is_proxied + ask, is_proxied + ACCEPT) if settings.proxied else ()),
             TCP + rule.jump("unknown"),
@@ -165,8 +165,8 @@ def _add_notes(built: Objects, family: Family, name: str, *, is_reply: bool = Fa
     return rule.only(family, Protocol.TCP) + rule.load(*of_server) + rule.keep_in(name, RESET_TIME)
 
 
-def _add_heartbeat(built: Objects) -> bytes:
-    beat = rule.has_number(rule.MARK, REPLICATION_BEAT)
+def _add_heartbeat(built: Objects, mark: int) -> bytes:
+    beat = rule.has_bits(rule.MARK, mark) + rule.on_loopback(rule.INPUT_INTERFACE, PORT)
     for name, seconds in (("running", HEARTBEAT_TIME), ("expected", AWAY_TIME)):
         built.sets[name] = Set((FAMILY,), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
         beat += rule.load(FAMILY) + rule.keep_in(name, seconds)

@@ -16,7 +16,6 @@ from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.kernel_resources import REPLICATION_BEAT
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.journal import Journal
 from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop, join_records
@@ -71,7 +70,7 @@ async def replicate(
             replicator = Replicator(
                 settings, stack.enter_context(contextlib.closing(ConnectionTable())), journal
             )
-            heartbeat = stack.enter_context(contextlib.closing(Heartbeat(REPLICATION_BEAT, PORT)))
+            heartbeat = stack.enter_context(contextlib.closing(Heartbeat(settings.mark, PORT)))
             try:
                 await replicator.start()
                 on_started()

@@ -742,6 +742,7 @@ shared(2, {
     "vmac_addr_prefix": V("one", "two", context=EXTRA + instance("use_vmac; use_vmac_addr")),
     "enable_snmp_checker": V(**SNMP),
     "require_default_route": V(unseen="it only acts when the route is lost"),
+    "mark_bit": V("29", "3", context=service(f"redispatch; {RS} {{ }}"), shows="^nft .*clients"),
     "nftables_unowned": V(context=service(), shows="^nft .*flush_guard"),
     "bypass_input_filter": V(unseen="it only acts on the status"),
     "syn_proxy_mss": V(1300, 1400, **COOKIES),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 from keepalive_py.sessions.replication.members import ADDRESS_FIELD, MAX_ABSENCE, ClusterMembers
@@ -33,9 +34,9 @@ def test_members_survive_a_restart_without_etcd(tmp_path: Path) -> None:
     state = StateDirectory(str(tmp_path / "state"))
     members = ClusterMembers(state)
     members.update(nodes("10.2.0.1", "2001:db8::1"), now=1.0)
-    members.save()
+    asyncio.run(members.save())
     restarted = ClusterMembers(state)
-    restarted.load()
+    asyncio.run(restarted.load())
     assert set(restarted.addresses) == {"10.2.0.1", "2001:db8::1"}
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from keepalive_py.config.schema.declarations import keyword
 from keepalive_py.config.schema.value_types import Flag, Integer
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.kernel_resources import MARK_BIT
 
 __all__ = ["SessionSettings"]
 
@@ -28,6 +29,13 @@ class SessionSettings:
         default=False,
         since="ours",
         doc="Do without the owned tables that carry connections and lists through `nft flush ruleset`.",
+    )
+    mark_bit: int = keyword(
+        "mark_bit",
+        Integer(0, 31),
+        default=MARK_BIT,
+        since="ours",
+        doc="The bit of the firewall mark by which the daemon's rules know its own packets.",
     )
     require_default_route: bool = keyword(
         "require_default_route",
