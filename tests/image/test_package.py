@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from isolation import for_download
+from releases.installation import require_history
 
 ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
@@ -69,6 +70,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Path:
         if Path(source).exists():
             (directory / "root" / target[1:]).write_bytes(Path(source).read_bytes())
     clone = directory / "root/root/keepalive_py"
+    require_history("HEAD")
     subprocess.run(["git", "clone", "--quiet", ROOT, clone], check=True, timeout=120)
     return directory
 

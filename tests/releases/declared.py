@@ -24,7 +24,7 @@ from keepalive_py.health import events
 
 PACKAGE = Path(keepalive_py.__file__).parent
 EVENT_FUNCTIONS = {"record", "log_event", "_report", "say"}  # their first argument is the kind of an event
-# docs/testing.md says so of the first three. The others are what the daemon calls in place of the kernel.
+# docs/upgrade.md says so of the first three. The others are what the daemon calls in place of the kernel.
 NOT_STABLE = {
     "Daemon.supervisor", "Daemon.balancer", "Daemon.announcer", "MemoryNetwork.batch",
     "MemoryNetwork.change_addresses",

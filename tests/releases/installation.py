@@ -12,6 +12,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / "build" / "releases"  # keeps the compiled modules
+GIT = ("git", "--git-dir", ROOT / ".git")
+
+
+def require_history(commit):
+    """Raises LookupError."""
+    if subprocess.run([*GIT, "cat-file", "-e", commit], capture_output=True, check=False).returncode:
+        raise LookupError(
+            f"this test needs the commit {commit} from the git history, which an sdist and a shallow clone "
+            "lack: use a full clone, or run `git fetch --unshallow`"
+        )
 
 
 def source_of(release):
@@ -19,9 +29,8 @@ def source_of(release):
     if not (CACHE / release).exists():
         CACHE.mkdir(parents=True, exist_ok=True)
         paths = ("keepalive_py", "examples", "setup.cfg")
-        archive = subprocess.check_output(
-            ["git", "--git-dir", ROOT / ".git", "archive", release, *paths], cwd=ROOT
-        )
+        require_history(release)
+        archive = subprocess.check_output([*GIT, "archive", release, *paths], cwd=ROOT)
         with tempfile.TemporaryDirectory(dir=CACHE) as directory:
             subprocess.run(["tar", "-x", "--one-top-level=tree"], input=archive, cwd=directory, check=True)
             with contextlib.suppress(OSError):  # another test was faster

@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from pathlib import Path
 import pytest
 from lab.vrrp_pair import Pair
 from lab.vrrp_scenarios import instance
+from releases.installation import source_of
 
 import keepalive_py
 from keepalive_py.cli.takeover.programs import children
@@ -167,11 +167,7 @@ def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
 
 def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
-    release.mkdir()
-    archive = subprocess.check_output(
-        ["git", "-c", "safe.directory=*", "-C", ROOT, "archive", "fefd33a", "keepalive_py"]
-    )
-    subprocess.run(["tar", "-x", "-C", release], input=archive, check=True)
+    shutil.copytree(source_of("fefd33a") / "keepalive_py", release / "keepalive_py")
     (release / "keepalive_py/_version.py").write_text('version = __version__ = "0.1.0"\n')
     installed.symlink_to(release)
     node = pair.a
