@@ -33,16 +33,19 @@ def config_test(options: Options) -> int:
 
 
 def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
-    """With --strict, every error fails the test; keepalived returns 0 for some."""
+    """With --strict, every error and each feature without effect fails the test; keepalived returns 0 for
+    some errors."""
     print_diagnostics([each for each in ready.diagnostics if each.code not in DIALECT_NOTES], out)
     if notes := [each for each in ready.diagnostics if each.code in DIALECT_NOTES]:
         print(one_line(notes), file=out)
     for remark in (*ready.remarks, *fullnat_remarks(ready.config), *script_remarks(ready.config)):
         print(remark, file=out)
-    status = ready.exit_status_of_test
-    if options.strict and not status and any(each.severity is Severity.ERROR for each in ready.diagnostics):
-        return EXIT_NO_CONFIG
-    return status
+    refused, unused = misfits(ready.config, options.dataplane)
+    for line in (*(f"error: {each}" for each in refused), *(f"warning: {each}" for each in unused)):
+        print(line, file=out)
+    has_errors = any(each.severity is Severity.ERROR for each in ready.diagnostics)
+    is_refused = refused or (options.strict and (has_errors or unused))
+    return ready.exit_status_of_test or (EXIT_NO_CONFIG if is_refused else 0)
 
 
 def one_line(notes: list[Diagnostic]) -> str:
@@ -50,6 +53,18 @@ def one_line(notes: list[Diagnostic]) -> str:
     own = ", ".join(each.summary.split()[-1] for each in notes if each.code == "own-keyword")
     others = dict.fromkeys(each.summary for each in notes if each.code != "own-keyword")
     return "note: " + "; ".join([f"keepalived does not know {own}", *others] if own else others)
+
+
+def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]]:
+    """Return the combinations that serve no client, and those in which a feature has no effect."""
+    if config is None or not config.virtual_servers:
+        return [], []
+    is_plain = "flowtable" not in config.extensions and not any(vs.syn_proxy for vs in config.virtual_servers)
+    if is_plain and dataplane in ("auto", "memory"):
+        return [], []
+    from keepalive_py.dataplane.capabilities import find_misfits  # imports the kernel side
+
+    return find_misfits(config, dataplane)
 
 
 def script_remarks(config: Config | None) -> list[str]:

@@ -17,11 +17,13 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
+from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_limits import table_refusals
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.net import Family
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
+from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
@@ -211,6 +213,24 @@ class Capabilities(Component):
                 if evidence is not None:
                     self._present.add(facility)
         return ""
+
+
+def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
+    """Return what is known without the kernel: the services that get no traffic, and the features that have
+    no effect. The `forwarder` may be "auto"."""
+    refused, unused = list(table_refusals(config, forwarder)), list[str]()
+    for feature in FEATURES:
+        if (lack := Capabilities(forwarder).lack_of_forwarder(feature)) and feature.harms_clients:
+            refused += (f"{place}: {lack}" for place in feature.places(config))
+        elif lack and feature.kind and not feature.serves:
+            unused += (f"{place}: {lack}".removeprefix(": ") for place in feature.places(config))
+    if all(any(True for _ in each.places(config)) for each in (FLOWTABLE, REPLICATION)):
+        unused.append("`flowtable` has no effect beside `session_replication`, which must see each packet")
+    if forwarder != DPVS and any(vs.syn_proxy for vs in config.virtual_servers):
+        keys = Needs(config, NO_MARKS, in_ipvs=forwarder != NFTABLES).not_proxied
+        lack = "on a standard kernel, `syn_proxy` needs FNAT by address and port"
+        unused += (f"{key}: {lack}" for key in keys)
+    return refused, unused
 
 
 async def _lacks_module(name: str) -> bool:
