@@ -223,6 +223,10 @@ def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
         note = ends + rule.keep_in(asking, FLOW_TIME) + rule.set_number(rule.PRIORITY, 0)
         leave.append(tcp + asks + rule.load(destination) + rule.is_in(ours) + note + queue)
         leave.append(tcp + is_resent + ends + rule.is_in(asking) + queue)
+        # The reset that ends a half-open check comes from no socket. Without it the server would ignore a SYN
+        # with another sequence number for a minute.
+        is_reset = rule.tcp_flags(rule.RST, rule.RST) + rule.load(destination) + rule.is_in(ours)
+        leave.append(tcp + is_reset + ends + rule.is_in(asking) + queue)
         arrive.append(tcp + rule.load(destination, port, source_port) + rule.is_in(asking) + queue)
     built.chains["arrive"] = Chain(tuple(arrive), Hooks.RELAY_ANSWER)
     built.chains["leave"] = Chain(tuple(leave), Hooks.RELAY_REQUEST)

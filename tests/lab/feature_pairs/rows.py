@@ -11,6 +11,8 @@ from lab.topology import VIP
 
 PORT, CHECK_PORT = 80, 7100
 CLIENTS = {4: "10.1.0.0/24", 6: "fd01::/64"}
+PREFIX = {4: "10.99.0.0/24", 6: "fd99::/64"}
+OTHER_VIP = {4: "10.99.0.2", 6: "fd99::2"}  # of the group
 OTHER_LOCAL = {4: "10.2.0.51", 6: "fd02::51"}  # of the second node
 NETWORK = f"connect_port {CHECK_PORT}; connect_timeout 1.5"
 LOGIN = f"{NETWORK}; user $user; username check"
@@ -56,7 +58,7 @@ def switch(text):
     return {"off": "", "on": text}
 
 
-GROUP = f"virtual_server_group web {{ $vip {PORT}; $vip {PORT + 1} }}"
+GROUP = f"virtual_server_group web {{ $vip {PORT}; $other_vip {PORT} }}"
 # Each feature has a fragment for each of its values.
 FEATURES = {
     "dataplane": dict.fromkeys(("nftables", "ipvs"), ""),
@@ -83,7 +85,7 @@ FEATURES = {
         "vip_bind_dev": of_service("vip_bind_dev eth0"),
         "vrrp": "vrrp_instance web { interface eth0; virtual_router_id 9; version 3; advert_int 0.2; "
         "virtual_ipaddress { $vrrp } }",
-        "bgp": "bgp_announcer { prefix $vip/$bits; announce_after 0; hold_down 0; drain_time 0 }",
+        "bgp": "bgp_announcer { prefix $prefix; announce_after 0; hold_down 0; drain_time 0 }",
     },
     "syn_proxy": switch(of_node("syn_proxy_rate 0") + of_service("syn_proxy")),
     "toa": switch("toa { insert { } }"),
@@ -143,10 +145,11 @@ def configuration(row, home, local=LOCAL):
         fragments.append(_fill(fragment, name=f"rs{number}", server=address_of(number, family)))
     values = {
         "head": f"{VIP[family]} {PORT}" if row["group"] == "off" else "group web",
-        "vip": VIP[family], "bits": 32 if family == 4 else 128, "local": local[family],
-        "vrrp": VIP[4] if family == 4 else f"fe80::99; {VIP[6]}", "sorry": address_of(9, family),
+        "vip": VIP[family], "prefix": PREFIX[family], "local": local[family],
+        "vrrp": f"{'fe80::99;' * (family == 6)} {VIP[family]}; {OTHER_VIP[family]}",
+        "sorry": address_of(9, family),
         "range": "10.2.0.48/29" if family == 4 else "fd02::50/125", "clients": CLIENTS[family],
-        "toa_client": TOA_CLIENT[family], "user": row["user"], "home": home,
+        "other_vip": OTHER_VIP[family], "toa_client": TOA_CLIENT[family], "user": row["user"], "home": home,
     }  # fmt: skip
     return compose((Case("", "", "", (), (_fill(each, **values),)), 0, 0) for each in fragments).text
 

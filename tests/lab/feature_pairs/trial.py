@@ -15,7 +15,7 @@ from keepalive_py.lab.waiting import equal, eventually
 from lab.daemons import QuickKeepalivePy
 from lab.deaths import LOCAL, set_rules
 from lab.feature_pairs import peers
-from lab.feature_pairs.rows import CHECK_PORT, OTHER_LOCAL, PORT, address_of, configuration
+from lab.feature_pairs.rows import CHECK_PORT, OTHER_LOCAL, OTHER_VIP, PORT, address_of, configuration
 from lab.topology import VIP, Topology
 
 PATIENCE = 45  # s
@@ -54,7 +54,9 @@ class Trial:
         client.sysctl("net.ipv6.conf.eth0.accept_redirects", 0)
         client.ip(*(f"addr add {each} dev eth0" for each in sources))
         node.ip(f"addr add {LOCAL[4]}/32 dev eth0", f"addr add {LOCAL[6]}/128 dev eth0 preferred_lft 0")
-        if row["address"] != "static":
+        if row["address"] == "static":
+            node.ip(f"addr add {OTHER_VIP[self.family]} dev lo")
+        else:
             node.ip(f"addr del {VIP[self.family]} dev lo")
         if row["address"] == "bgp":  # not each kernel has dummy interfaces
             node.ip(*(f"link add {name} up type bridge" for name in ("kavip", "kadrain", "kahold")))
