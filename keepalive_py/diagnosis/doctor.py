@@ -74,6 +74,7 @@ class Examination:
 
     reports: list[Report] = field(default_factory=list)
     gaps: list[str] = field(default_factory=list)
+    instances: list[Report] = field(default_factory=list)
 
 
 class Doctor:
@@ -357,7 +358,7 @@ class Doctor:
         tracker.update(last)
         for (service, report), of_service in zip(examined, of_services, strict=True):
             if of_service:
-                report.findings += second_owners(checks.host, service, prober, neighbours)
+                report.findings += second_owners(checks.host, service, prober, neighbours, checks.managed)
             for path in of_service:
                 report.findings += path.findings(prober)
             if of_service and not report.has_failed:  # which would explain any connection that is stuck

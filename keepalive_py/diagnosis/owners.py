@@ -9,7 +9,7 @@ from keepalive_py.diagnosis.node_checks import MAX_LOCAL_ADDRESSES
 from keepalive_py.diagnosis.path_checks import ARP_REMEDY
 from keepalive_py.diagnosis.prober import Prober, WhoHas
 from keepalive_py.diagnosis.report import Finding, Step, failed
-from keepalive_py.diagnosis.services import Service
+from keepalive_py.diagnosis.services import ManagedAddresses, Service
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity
@@ -23,14 +23,24 @@ def questions(host: Host, service: Service) -> Iterator[WhoHas]:
 
 
 def second_owners(
-    host: Host, service: Service, prober: Prober, neighbours: Mapping[tuple[int, Address], bytes]
+    host: Host,
+    service: Service,
+    prober: Prober,
+    neighbours: Mapping[tuple[int, Address], bytes],
+    managed: ManagedAddresses,
 ) -> Iterator[Finding]:
-    """One owner is right for an address that this node does not have, unless that is a real server."""
+    """One owner is right for an address that this node does not have, unless that is a real server. Where the
+    nodes of a pair are the servers, it is the master."""
     own = {link.mac for link in host.links.values()}
     addresses = {server.endpoint.address for server in service.servers}
     servers = {mac: address for (_, address), mac in neighbours.items() if address in addresses}
     for address, _, interface in questions(host, service):
         macs = sorted({claim.mac for claim in prober.claims.get(address, ())} - own)
+        is_here = any(
+            each.ip == address and not host.links[index].is_loopback for index, each in host.addresses
+        )
+        if len(macs) == 1 and address in managed and not is_here and any(map(host.is_local, addresses)):
+            continue
         for mac in macs:
             evidence = f"{mac.hex(':')} on {interface} claims {address}"
             if mac in servers and address == service.address:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from keepalive_py.dataclasses import dataclass, field
@@ -11,9 +11,13 @@ from keepalive_py.problem import Problem, Severity, merged
 
 
 class Step(enum.Enum):
-    """In the order of a connection. TUNNEL, ARP and LISTENER are only examined on a real server."""
+    """In the order of a connection. TUNNEL, ARP and LISTENER are examined on a real server; TRACKERS, PEERS,
+    ADVERTS and LISTENER for a VRRP instance."""
 
     CONFIGURATION = "configuration"
+    TRACKERS = "trackers"
+    PEERS = "peers"
+    ADVERTS = "adverts"
     TUNNEL = "tunnel"
     ADDRESS = "address"
     ARP = "arp"
@@ -85,7 +89,7 @@ class StepResult:
 
 @dataclass(slots=True)
 class Report:
-    """The findings about one service. `is_seen`: a connection of a client has completed."""
+    """The findings about one service or VRRP instance. `is_seen`: a connection of a client has completed."""
 
     service: str
     findings: list[Finding] = field(default_factory=list)
@@ -103,6 +107,15 @@ class Report:
 
     def problems(self) -> list[Problem]:
         return [problem for result in self.steps() for problem in result.problems]
+
+    def expect(self, expected: Sequence[Sequence[str]]) -> None:
+        """Apply the lines of `expected_problem`."""
+        self.findings = [
+            each
+            if each.problem is None
+            else failed(each.step, each.problem.unless_expected(expected), is_seen=each.is_seen)
+            for each in self.findings
+        ]
 
     @property
     def has_failed(self) -> bool:

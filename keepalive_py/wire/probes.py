@@ -129,7 +129,7 @@ def claimed_address(ethertype: int, packet: bytes) -> Address | None:
 def parse_reply(packet: bytes) -> Reply | None:
     """Decode a SYN-ACK, a reset or an ICMP error; return None for anything else."""
     try:
-        sender, receiver, protocol, body = _split(packet)
+        sender, receiver, protocol, body = split_packet(packet)
         if protocol == TCP:
             return _tcp_reply(sender, receiver, body)
         return (
@@ -141,7 +141,8 @@ def parse_reply(packet: bytes) -> Reply | None:
         return None
 
 
-def _split(packet: bytes) -> tuple[Address, Address, int, bytes]:
+def split_packet(packet: bytes) -> tuple[Address, Address, int, bytes]:
+    """Return source, destination, protocol and payload. Raises IndexError, ValueError."""
     if packet[0] >> 4 == 4:
         return ip_address(packet[12:16]), ip_address(packet[16:20]), packet[9], packet[(packet[0] & 15) * 4 :]
     return IPv6Address(packet[8:24]), IPv6Address(packet[24:40]), packet[6], packet[40:]
@@ -160,12 +161,12 @@ def _tcp_reply(sender: Address, receiver: Address, body: bytes) -> Reply | None:
 
 
 def _icmp_reply(sender: Address, error: tuple[int, int, int], quoted: bytes) -> Reply | None:
-    source, target, protocol, body = _split(quoted)
+    source, target, protocol, body = split_packet(quoted)
     is_gue = protocol == UDP and body[8:12] in (bytes([0, IPIP, 0, 0]), bytes([0, IPV6, 0, 0]))
     is_tunnel = is_gue or protocol in (IPIP, IPV6, GRE)
     if is_tunnel:
         start = 12 if is_gue else 0 if protocol != GRE else 8 if body[0] & 0x80 else 4
-        source, target, protocol, body = _split(body[start:])
+        source, target, protocol, body = split_packet(body[start:])
     if protocol not in (TCP, UDP):
         return None
     kind = Kind.TOO_BIG if error in TOO_BIG else Kind.REJECTED

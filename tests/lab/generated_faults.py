@@ -2,7 +2,8 @@
 
     PYTHONPATH=tests python -m lab.generated_faults CASES [--first SEED] [--dataplane ipvs] [--jobs N]
 
-Whether a change is a fault is not generated: the clients decide. It needs root, nft and ip.
+Whether a change is a fault is not generated: the clients decide. It needs root, nft and ip. With `--pairs`
+the cases are those of `generated_pairs`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from lab import generated_pairs
 from lab.chain import CLIENT, PORT, SERVERS, VIP, Chain, both, service
+from lab.generated_pairs import Result
 from lab.site import doctor
 from lab.visitors import request, visiting
 
@@ -32,14 +35,6 @@ class Change(NamedTuple):
     command: str
     undo: str
     place: str
-
-
-class Result(NamedTuple):
-    seed: int
-    clients_fail: bool
-    agrees: bool
-    is_named: bool
-    text: str
 
 
 def _in_table(random: Random, family: str, head: str, rule: str) -> Change:
@@ -187,12 +182,14 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--dataplane", default="nftables")
     parser.add_argument("--jobs", type=int, default=4)
+    parser.add_argument("--pairs", action="store_true")
     args = parser.parse_args()
+    run = generated_pairs.run_cases if args.pairs else partial(run_cases, args.dataplane)
     seeds = range(args.first, args.first + args.cases)
     batches = [seeds[start : start + CASES_PER_NODE] for start in range(0, len(seeds), CASES_PER_NODE)]
     results = []
     with ProcessPoolExecutor(args.jobs) as pool:
-        for batch in pool.map(partial(run_cases, args.dataplane), batches):
+        for batch in pool.map(run, batches):
             results += batch
             for each in (each for each in batch if not each.is_named):
                 print("NOT NAMED" if each.agrees else "DISAGREES", each.text, flush=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final
 
@@ -12,18 +12,20 @@ from keepalive_py.cli.client import Client, NotAnswered, RequestRejected, contro
 from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
 from keepalive_py.cli.terminal import Colorizer, pluralize
 from keepalive_py.config.blocks.toa import Toa, ToaModule
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.daemon.status.selection import is_service, parse_name
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.report import Outcome, Report, first_cause
+from keepalive_py.diagnosis.report import Finding, Outcome, Report, first_cause
 from keepalive_py.diagnosis.services import Server, services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, Protocol, parse_address
 from keepalive_py.printable import printable
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, Severity
 from keepalive_py.system.options import DEFAULT_CONFIG
 
 if TYPE_CHECKING:
@@ -40,11 +42,25 @@ WAIT, WAIT_FOR_NAMED = 3.0, 30.0  # s
 WEIGHED_KINDS: Final = frozenset((
     "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
 ))  # fmt: skip
+# What the examination of a service makes of a problem of VRRP, with a remedy that would mislead.
+SYMPTOMS: Final = {
+    "vrrp_balancing_loop": (
+        "server_lacks_address", "no_answer", "answers_lost", "half_open", "no_return_route", "own_source",
+    ),
+    **dict.fromkeys(
+        ("vrrp_wrong_peer", "vrrp_wrong_interface", "vrrp_settings_differ", "vrrp_adverts_filtered",
+         "vrrp_advert_refused", "vrrp_advert_not_sent"),
+        ("second_owner", "server_answers_arp"),
+    ),
+    "vrrp_second_master": ("second_owner",),
+}  # fmt: skip
 MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("service", metavar="SERVICE", nargs="?", help="a virtual server (default: all)")
+    parser.add_argument(
+        "service", metavar="SERVICE", nargs="?", help="a virtual server or VRRP instance (default: all)"
+    )
     parser.add_argument("-f", "--file", help="read this configuration (default: that of the daemon)")
     parser.add_argument("--extra-file", metavar="FILE", help="also read keywords of keepalive-py from FILE")
     parser.add_argument(
@@ -102,11 +118,16 @@ def run(args: argparse.Namespace) -> int:
             examination, others = examine_node(args)
     except (KeepaliveError, OSError) as error:
         examination = Examination(gaps=[str(error)])
-    problems = [*(problem for report in examination.reports for problem in report.problems()), *others]
+    reports = (*examination.instances, *examination.reports)
+    problems = [*(problem for report in reports for problem in report.problems()), *others]
     cause = first_cause(problems)
     state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
     summary = (
-        str(cause) if cause else examination.gaps[0] if examination.gaps else all_clear(examination.reports)
+        str(cause)
+        if cause
+        else examination.gaps[0]
+        if examination.gaps
+        else all_clear(examination.reports, examination.instances)
     )
     if args.json:
         print_json(
@@ -117,6 +138,13 @@ def run(args: argparse.Namespace) -> int:
                 "services": [
                     {"service": report.service, "steps": [step.as_json() for step in report.steps()]}
                     for report in examination.reports
+                ],
+                "instances": [
+                    {
+                        "instance": report.service.partition(" ")[2],
+                        "steps": [step.as_json() for step in report.steps()],
+                    }
+                    for report in examination.instances
                 ],
                 "daemon_problems": [problem.as_json() for problem in others],
                 "gaps": examination.gaps,
@@ -135,7 +163,7 @@ def run(args: argparse.Namespace) -> int:
 
 def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     """Return the result, and the problems of the daemon that it does not have."""
-    from keepalive_py.diagnosis.doctor import DaemonView, Doctor
+    from keepalive_py.diagnosis.doctor import DaemonView, Doctor, Examination
 
     (status, silence), daemon = daemon_status(args.control), None
     if silence and not args.file:  # its configuration is not known
@@ -151,40 +179,125 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     options = source_of(args, status)
     loaded = read(options)
     config = valid(loaded.config, options)
-    chosen, only = select(config, args.service)
+    is_instance = args.service in config.vrrp_instances
+    chosen, only = ((), None) if is_instance else select(config, args.service)
+    instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
     settings = config.global_defs
-    places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
     wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
-    examination = run_in(
-        next((place for place in places if place is not None), None),
-        lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
-            chosen, only
-        ),
-    )
+    examination = Examination()
+    with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
+        if chosen:
+            places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
+            of_services = run_in(
+                next((place for place in places if place is not None), None),
+                lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
+                    chosen, only
+                ),
+            )
+            examination.reports, examination.gaps = of_services.reports, of_services.gaps
     examination.gaps += [silence] if silence else []
-    is_explained = any(report.is_seen or report.problems() for report in examination.reports)
+    return examination, conclude(examination, config, daemon.problems if daemon else (), args)
+
+
+def conclude(
+    examination: Examination, config: Config, known: Sequence[Problem], args: argparse.Namespace
+) -> list[Problem]:
+    """Weigh the findings against each other. Return those of the daemon's problems that they do not have."""
+    reports = (*examination.instances, *examination.reports)
+    of_vrrp = (problem for report in examination.instances for problem in report.problems())
+    causes = {problem.kind for problem in of_vrrp if problem.severity is Severity.CRITICAL}
+    for report in examination.instances:
+        if any(
+            each.kind == "server_answers_arp"
+            for service in examination.reports
+            for each in service.problems()
+        ):
+            report.findings = without(report.findings, {"vrrp_second_master"})
+    for report in examination.reports:
+        report.findings = without(
+            report.findings, {kind for each in causes for kind in SYMPTOMS.get(each, ())}
+        )
+    for report in reports:
+        report.expect(config.global_defs.expected_problems)
+    is_explained = any(report.is_seen or first_cause(report.problems()) for report in examination.reports)
     if examination.reports and not examination.gaps and not is_explained:
         examination.gaps.append(
             f"{args.client or 'no client'} was {'not ' * bool(args.client)}seen to get through"
         )
-    found = {problem.kind for report in examination.reports for problem in report.problems()}
+    if not reports and not examination.gaps:
+        examination.gaps.append(
+            "nothing was examined: the configuration has no virtual server or VRRP instance"
+        )
+    found = {problem.kind for report in reports for problem in report.problems()}
     found |= {"half_open"} if found else set()  # a symptom of what was found
     found |= WEIGHED_KINDS
-    names = [report.service for report in examination.reports]
-    return examination, [
+    names, examined = [report.service for report in reports], {each.service for each in examination.instances}
+    return [
         problem
-        for problem in (daemon.problems if daemon else ())
+        for problem in known
         if problem.kind not in found
+        and problem.where not in examined
         and (
             not args.service or not problem.where or any(f"{name} " in f"{problem.where} " for name in names)
         )
     ]
 
 
-def daemon_status(path: str) -> tuple[Row | None, str]:
+def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
+    return [each for each in findings if each.problem is None or each.problem.kind not in kinds]
+
+
+def instances_of(config: Config, name: str | None, chosen: Sequence[VirtualServer]) -> list[VrrpInstance]:
+    """Return all instances, that of this name, or those with the addresses of the chosen services."""
+    addresses = {each.address for each in services_of(config, chosen)} if name else set()
+    return [
+        each
+        for each in config.vrrp_instances.values()
+        if each.is_complete
+        and (name in (None, each.name) or any(line.address in addresses for line in each.virtual_addresses))
+    ]
+
+
+@contextlib.contextmanager
+def examining(
+    instances: Sequence[VrrpInstance], config: Config, diagnostics: Sequence[Diagnostic],
+    args: argparse.Namespace, namespace: str | None, examination: Examination,
+) -> Iterator[None]:  # fmt: skip
+    """Listen for the instances during the block, and then add their reports."""
+    from keepalive_py.diagnosis.instances import InstanceDoctor
+
+    def read_rows() -> dict[str, Row] | None:
+        reply = daemon_status(args.control, "/v1/vrrp")[0]
+        return reply and {row["instance"]: row for row in reply["instances"]}
+
+    def read_problems() -> list[Problem]:
+        status = daemon_status(args.control)[0]
+        return [Problem.from_json(row) for row in status["problems"]] if status else []
+
+    if not instances:
+        yield
+        return
+    place = args.namespace or namespace or config.global_defs.net_namespace
+    try:
+        doctor = run_in(place, lambda: InstanceDoctor(config, instances, read_rows))
+    except OSError as error:
+        yield
+        examination.gaps.append(f"cannot examine VRRP: {error.strerror}; run this as root")
+        return
+    with contextlib.closing(doctor):
+        yield
+        for_adverts = min(3 * max(each.advert_interval for each in instances), MAX_TIMEOUT)
+        wait = args.wait or max(WAIT_FOR_NAMED if args.client else WAIT, for_adverts)
+        examination.instances = run_in(
+            place, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
+        )
+    examination.gaps += doctor.gaps
+
+
+def daemon_status(path: str, resource: str = "/v1/status") -> tuple[Row | None, str]:
     """Return the status, or None. The text says why a daemon that is there gave none."""
     try:
-        return Client(path).get("/v1/status"), ""
+        return Client(path).get(resource), ""
     except (NotAnswered, RequestRejected) as error:
         is_absent = isinstance(error.__context__, FileNotFoundError | ConnectionRefusedError)
         return None, "" if is_absent else f"cannot ask the daemon: {error}"
@@ -289,16 +402,23 @@ def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
 # ------------------------------------------------------------ output
 
 
-def all_clear(reports: Sequence[Report]) -> str:
-    steps = (step for report in reports for step in report.steps())
+def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> str:
+    steps = (step for report in (*instances, *reports) for step in report.steps())
     skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
-    text = f"no problem found in {pluralize(len(reports), 'service')}"
+    counts = (
+        pluralize(len(each), word)
+        for each, word in ((reports, "service"), (instances, "VRRP instance"))
+        if each
+    )
+    text = f"no problem found in {' and '.join(counts)}"
     return f"{text}; not seen: {', '.join(skipped)}" if skipped else text
 
 
 def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
-    for report in examination.reports:
-        if len(examination.reports) > MAX_DETAILED and not report.problems():
+    reports = (*examination.instances, *examination.reports)
+    for report in reports:
+        alike = examination.instances if report.service.startswith("vrrp_instance ") else examination.reports
+        if len(alike) > MAX_DETAILED and not report.problems():
             yield f"{report.service}: {all_clear([report]).replace(' in 1 service', '')}"
             continue
         yield report.service
@@ -311,7 +431,7 @@ def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer)
         yield "the daemon also reports"
     for problem in others:
         yield from problem_lines("", problem, "", paint)
-    for gap in examination.gaps if examination.reports else ():
+    for gap in examination.gaps if reports else ():
         yield f"not examined: {printable(gap)}"
 
 

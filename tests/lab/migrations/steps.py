@@ -1,7 +1,9 @@
 """The life of a pair: migration, failover, restart, reboot and return. The control stays with keepalived."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor, wait
 
+from keepalive_py.lab.waiting import equal
 from lab.migrations.site import SOURCES, Site, readme_commands
 
 
@@ -32,6 +34,17 @@ def migrate(setup):
         assert node.runs_ours()
 
 
+def expect_no_warning(setup):
+    """A pair that works has at most notes."""
+
+    def warnings():
+        statuses = (json.loads(node.shell("keepalive-ctl status --json")) for node in setup.site.nodes)
+        return [each for status in statuses for each in status["problems"] if each["severity"] != "note"]
+
+    setup.wait_served()
+    equal(warnings, [], within=60, what="no warning")
+
+
 def fail_over(setup):
     master = setup.wait_served()
     setup.fail(master)
@@ -45,6 +58,7 @@ def live(kind, directory, *, migrates):
         setup = kind(site).start()
         if migrates:
             migrate(setup)
+            expect_no_warning(setup)
         fail_over(setup)
 
         site.nodes[1].shell("systemctl restart keepalived")

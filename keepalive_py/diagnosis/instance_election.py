@@ -1,0 +1,286 @@
+"""Whether a VRRP instance has exactly one master, and if not, why its nodes do not hear each other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.model import Config
+from keepalive_py.config.vrrp_consistency import is_strict, version_of
+from keepalive_py.dataclasses import replace
+from keepalive_py.diagnosis.overheard import Overheard, SeenAdvert
+from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
+from keepalive_py.kernel.host_network import Host
+from keepalive_py.net import Address, Family
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.wire.vrrp import GROUP_IPV4, GROUP_IPV6
+
+__all__ = ["Election", "addresses_of"]
+
+Row = Mapping[str, Any]
+
+SAME_SETTINGS: Final = "give the instance the same {} on all nodes"
+ELSEWHERE: Final = (
+    "if that is a node, run the doctor there; if both send and neither receives, the network between them"
+    " drops IP protocol 112 or multicast; on any other host, remove the address"
+)
+STACKED: Final = ("macvlan", "ipvlan")  # the links of use_vmac and use_ipvlan
+
+
+def addresses_of(instance: VrrpInstance) -> list[Address]:
+    return [line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses)]
+
+
+def _explains_split(problem: Problem) -> bool:
+    """A refusal that is only a warning may concern another cluster."""
+    is_refusal = problem.kind == "vrrp_advert_refused" and problem.severity is Severity.CRITICAL
+    return is_refusal or problem.kind == "vrrp_advert_not_sent"
+
+
+class Election:
+    """`before` and `row` are the daemon's status of the instance around the listening; {} without a daemon.
+    `claims` has the other hosts that answer for an address. `is_whole`: two adverts were due."""
+
+    def __init__(
+        self, config: Config, instance: VrrpInstance, host: Host, wire: Overheard,
+        claims: Mapping[Address, set[bytes]], before: Row, row: Row, is_whole: bool,
+    ) -> None:  # fmt: skip
+        self._defs, self._instance, self._host, self._claims = config.global_defs, instance, host, claims
+        self._before, self._row, self._is_whole = before, row, is_whole
+        self.where, self._addresses = f"vrrp_instance {instance.name}", addresses_of(instance)
+        self.is_steady = before.get("changed_at") == row.get("changed_at")
+        self.is_master = row["state"] == "MASTER" if row else any(map(self._is_on_link, self._addresses))
+        ours = {
+            each: count
+            for each, count in wire.adverts.items()
+            if not each.addresses.isdisjoint(self._addresses)
+        }
+        self._is_sending = any(each.is_sent for each in ours)
+        self.heard = [each for each in ours if not each.is_sent and each.source not in host.own_addresses]
+        self._owners = {
+            mac: address for address in self._addresses for mac in sorted(claims.get(address, ()))
+        }
+        self._goes_on = any(
+            ours[each] > 1 for each in self.heard
+        )  # one advert may be the last of an election
+        self._is_split = (
+            self.is_master
+            and self.is_steady
+            and bool(self._owners or self._goes_on or row.get("other_master"))
+        )
+
+    def findings(self, diagnostics: Sequence[Diagnostic], known: Sequence[Problem]) -> Iterator[Finding]:
+        """`known` are the daemon's problems with the adverts. A cause replaces the symptom, and takes its
+        severity."""
+        reported = [each for each in known if _explains_split(each)]
+        others = (each for each in known if each not in reported and each.kind != "vrrp_second_master")
+        yield from (failed(Step.ADVERTS, each) for each in others)
+        causes = (
+            [*self._of_lines(diagnostics), *self._of_interface()]
+            or [failed(Step.ADVERTS, each) for each in reported]
+            or list(self._of_heard_adverts())
+            or list(self._of_peers())
+        )
+        for each in causes:
+            assert each.problem is not None
+            is_harmful = self._is_split and each.problem.severity is Severity.WARNING
+            what = f"two nodes are masters: {each.problem.what.partition(', so ')[0]}"
+            yield (
+                failed(each.step, replace(each.problem, what=what, severity=Severity.CRITICAL))
+                if is_harmful
+                else each
+            )
+        if self._is_split and not causes:
+            yield self._second_master(known)
+        yield from (self._peers(), self._adverts(), self._address())
+
+    def _problem(
+        self, step: Step, kind: str, what: str, evidence: str, remedy: str, *, is_critical: bool = False
+    ) -> Finding:
+        severity = Severity.CRITICAL if is_critical else Severity.WARNING
+        return failed(step, Problem(kind, what, self.where, evidence, remedy, severity))
+
+    def _is_on_link(self, address: Address) -> bool:
+        """A DR server has the address too, on its loopback."""
+        links = self._host.links
+        return any(own.ip == address and not links[index].is_loopback for index, own in self._host.addresses)
+
+    # ------------------------------------------------------------ causes
+
+    def _of_lines(self, diagnostics: Sequence[Diagnostic]) -> Iterator[Finding]:
+        for each in diagnostics:
+            if each.code == "peer-is-virtual" and each.context == self._instance.where and each.subject:
+                line, remedy = (
+                    f"{each.subject.file}:{each.subject.line}",
+                    "write the other node's own address there",
+                )
+                yield self._problem(Step.PEERS, "vrrp_wrong_peer", each.summary, line, remedy)
+
+    def _of_interface(self) -> Iterator[Finding]:
+        """A backup that hears its master shows that the way works."""
+        own = self._instance.interface
+        for peer in self._instance.unicast_peers if own and not self._row.get("master") else ():
+            route = self._host.route(peer.address)
+            is_beside = route and not (route.gateway or route.is_local or peer.address.is_link_local)
+            if route and is_beside and route.link.name != own and route.link.kind not in STACKED:
+                what = f"the peer {peer.address} is on {route.link.name}, but the adverts use {own}"
+                remedy = f"write `interface {route.link.name}`, and `dev {own}` behind the addresses"
+                remedy += f"; or use source and peers of {own}"
+                yield self._problem(Step.PEERS, "vrrp_wrong_interface", what, "", remedy)
+
+    def _of_heard_adverts(self) -> Iterator[Finding]:
+        """Explain why the adverts of another master do not count, although they reach this node."""
+        if not (self.is_master and self.is_steady and self._goes_on):
+            return
+        own = self._instance.interface
+        advert = min(self.heard, key=lambda each: each.interface != own)
+        evidence = f"{advert.source} advertises to {advert.destination} on {advert.interface}"
+        if advert.virtual_router_id != self._instance.virtual_router_id:
+            what = f"the other node has virtual_router_id {advert.virtual_router_id}"
+            yield self._problem(
+                Step.ADVERTS,
+                "vrrp_settings_differ",
+                what,
+                evidence,
+                SAME_SETTINGS.format("virtual_router_id"),
+            )
+        elif own and advert.interface != own:
+            what = f"the other node's adverts arrive on {advert.interface}, but the instance uses {own}"
+            remedy = "let `interface` name the same network on all nodes"
+            yield self._problem(Step.ADVERTS, "vrrp_wrong_interface", what, evidence, remedy)
+        elif setting := self._other_setting(advert):
+            what = f"the other node's adverts have another {setting}"
+            yield self._problem(
+                Step.ADVERTS, "vrrp_settings_differ", what, evidence, SAME_SETTINGS.format(setting)
+            )
+        elif self._row and self._received(self._row) == self._received(self._before):
+            what, evidence = (
+                "the firewall of this node drops the adverts",
+                f"{evidence}, and the daemon gets none",
+            )
+            remedy = f"accept IP protocol {51 if advert.has_ah else 112} on {advert.interface}"
+            remedy += "; if you do, look at rp_filter"
+            yield self._problem(Step.ADVERTS, "vrrp_adverts_filtered", what, evidence, remedy)
+        elif self._lacks_peer(advert.source):
+            what = f"{advert.source} is not a unicast_peer, so it gets no adverts"
+            yield self._problem(
+                Step.PEERS, "vrrp_wrong_peer", what, evidence, f"add {advert.source} to unicast_peer"
+            )
+
+    def _lacks_peer(self, address: Address) -> bool:
+        peers = self._instance.unicast_peers
+        return bool(peers) and all(peer.address != address for peer in peers)
+
+    def _received(self, row: Row) -> object:
+        return row.get("statistics", {}).get("advert_rcvd"), row.get("refused_advert")
+
+    def _other_setting(self, advert: SeenAdvert) -> str:
+        instance, defs = self._instance, self._defs
+        uses_ah = instance.authentication is not None and instance.authentication.type == "AH"
+        if advert.has_ah != (uses_ah and version_of(instance, defs) == 2 and not is_strict(instance, defs)):
+            return "auth_type"
+        if advert.destination.is_multicast == bool(instance.unicast_peers):
+            return "choice of multicast or unicast_peer"
+        usual = (
+            defs.vrrp_mcast_group4 or GROUP_IPV4
+            if instance.family is Family.INET
+            else defs.vrrp_mcast_group6 or GROUP_IPV6
+        )
+        if advert.destination.is_multicast:
+            return (
+                "multicast group" if str(advert.destination) != str(instance.multicast_group or usual) else ""
+            )
+        return "unicast address" if instance.source not in (None, advert.destination) else ""
+
+    def _of_peers(self) -> Iterator[Finding]:
+        peers = [
+            each.address for each in self._instance.unicast_peers if not self._host.is_local(each.address)
+        ]
+        macs = {mac for peer in peers for mac in self._claims.get(peer, ())}
+        is_known = all(peer in self._claims for peer in peers) and not self._instance.has_own_links
+        strangers = [mac for mac in self._owners if mac not in macs]
+        remedy = "write the own address of each other node in unicast_peer"
+        if self._is_split and self._instance.unicast_peers and is_known and strangers:
+            evidence = f"{strangers[0].hex(':')} has {self._owners[strangers[0]]}, and is none of the peers"
+            what = "the other master is not a unicast_peer, so it gets no adverts"
+            yield self._problem(Step.PEERS, "vrrp_wrong_peer", what, evidence, remedy)
+        elif self._row.get("state") != "FAULT" and not self._is_split:  # in FAULT its own link may be down
+            for peer in peers:
+                if self._claims.get(peer) == set():
+                    what, evidence = (
+                        f"the peer {peer} does not answer",
+                        "no host on the link claims its address",
+                    )
+                    yield self._problem(
+                        Step.PEERS, "vrrp_peer_silent", what, evidence, f"start that node, or {remedy}"
+                    )
+
+    def _second_master(self, known: Sequence[Problem]) -> Finding:
+        """The cause is not on this node."""
+        if self.heard:
+            what = "two nodes are masters: the other one does not take this node's adverts"
+            evidence, remedy = f"{self.heard[0].source} goes on advertising", "run the doctor on that node"
+        elif self._owners:
+            mac, address = next(iter(self._owners.items()))
+            what, evidence = "another host has the address too", f"{mac.hex(':')} claims {address}"
+            evidence += ", and no advert of it arrives" if self._is_whole else ""
+            remedy = ELSEWHERE
+        else:
+            what, remedy = "another node is master too", "run the doctor on that node"
+            evidence = "; ".join(each.evidence for each in known)
+        return self._problem(Step.ADDRESS, "vrrp_second_master", what, evidence, remedy, is_critical=True)
+
+    # ------------------------------------------------------------ the steps without a cause
+
+    def _peers(self) -> Finding:
+        peers = [
+            each.address for each in self._instance.unicast_peers if not self._host.is_local(each.address)
+        ]
+        if answering := [str(each) for each in peers if self._claims.get(each)]:
+            return passed(Step.PEERS, f"on the link: {', '.join(answering)}")
+        if self.heard:
+            return passed(Step.PEERS, f"{self.heard[0].source} advertises")
+        return untested(Step.PEERS, "a backup is silent: run the doctor there too")
+
+    def _adverts(self) -> Finding:
+        if self.is_master and self._is_sending:
+            return passed(Step.ADVERTS, "they leave this node")
+        if not self.is_master and self.heard:
+            return passed(
+                Step.ADVERTS, f"those of {self.heard[0].source} arrive on {self.heard[0].interface}"
+            )
+        is_due = self._is_whole and self.is_steady and self.is_master and self._instance.virtual_addresses
+        if is_due and not self._instance.unicast_peers and not self._row.get("send_errors"):
+            what, remedy = "no advert leaves this node", "start the daemon, and let IP protocol 112 out"
+            return self._problem(
+                Step.ADVERTS, "vrrp_advert_not_sent", what, "none was seen in two intervals", remedy
+            )
+        return untested(
+            Step.ADVERTS, "none was seen" + ("" if self._is_whole else ": wait longer, with --wait")
+        )
+
+    def _address(self) -> Finding:
+        if not self._addresses or not self.is_steady:
+            return untested(Step.ADDRESS, "the state has just changed" if self._addresses else "it has none")
+        if self.is_master:
+            tracked = (line.address for line in self._instance.virtual_addresses if line.is_tracked)
+            if missing := [each for each in tracked if each not in self._host.own_addresses]:
+                what, remedy = "the master does not have its address", "see the log of the daemon"
+                return self._problem(
+                    Step.ADDRESS, "address_missing", what, str(missing[0]), remedy, is_critical=True
+                )
+            return passed(Step.ADDRESS, f"{self._addresses[0]} is on this node")
+        if self._owners:
+            mac, address = next(iter(self._owners.items()))
+            return passed(Step.ADDRESS, f"{address} is at {mac.hex(':')}")
+        if not self._row and self._is_whole and not self.heard and self._addresses[0] in self._claims:
+            what, evidence = (
+                "no node is master",
+                f"no advert arrives, and no host claims {self._addresses[0]}",
+            )
+            return self._problem(
+                Step.ADDRESS, "vrrp_no_master", what, evidence, "start the daemon", is_critical=True
+            )
+        return untested(Step.ADDRESS, f"no host was seen to have {self._addresses[0]}")

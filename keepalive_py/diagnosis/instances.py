@@ -1,0 +1,124 @@
+"""Examine VRRP instances: gather what the daemon, the host and the wire say about each."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.model import Config
+from keepalive_py.diagnosis.instance_clients import InstanceClients
+from keepalive_py.diagnosis.instance_election import Election, addresses_of
+from keepalive_py.diagnosis.overheard import Overheard
+from keepalive_py.diagnosis.prober import Prober, WhoHas
+from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
+from keepalive_py.kernel.host_network import Host
+from keepalive_py.net import Address
+from keepalive_py.problem import Problem
+
+__all__ = ["InstanceDoctor"]
+
+Rows = Mapping[str, Mapping[str, Any]]  # of /v1/vrrp, by name
+
+MAX_ASKED: Final = 4  # virtual addresses of one instance
+ADVERT_MARGIN: Final = 0.3  # s beyond two intervals
+ANSWER_TIME: Final = 0.3  # s for the answer to the last SYN, and for a second round of ARP
+STEPS: Final = {  # of the problems of the daemon; the others concern the adverts
+    "vrrp_fault": Step.TRACKERS, "vrrp_tracker_failed": Step.TRACKERS, "vrrp_unfit": Step.TRACKERS,
+    "vrrp_no_master": Step.TRACKERS, "vrrp_notify_failed": Step.ADDRESS,
+}  # fmt: skip
+
+
+class InstanceDoctor:
+    """Listens from its creation on, so that the time of other examinations counts. `read_rows` asks the
+    daemon, and returns None without one. All methods but `close` need the network namespace of VRRP."""
+
+    def __init__(
+        self, config: Config, instances: Sequence[VrrpInstance], read_rows: Callable[[], Rows | None]
+    ) -> None:
+        """Raises OSError."""
+        self.gaps: list[str] = []
+        self._config, self._instances, self._read_rows = config, instances, read_rows
+        self._before = read_rows()
+        self._wire = Overheard({address for each in instances for address in addresses_of(each)})
+
+    def close(self) -> None:
+        self._wire.close()
+
+    def examine(
+        self,
+        diagnostics: Sequence[Diagnostic],
+        known: Callable[[], Sequence[Problem]],
+        wait: float,
+        client: Address | None,
+    ) -> list[Report]:
+        """Take at most `wait` seconds for adverts and a client. `known` returns the problems of the daemon.
+        Raises KeepaliveError, OSError."""
+        with contextlib.closing(Host()) as host:
+            clients = InstanceClients(self._config, host, self._wire, client)
+            is_whole = self._listen(clients, wait)
+            after, problems, claims = self._read_rows(), known(), self._ask_neighbours(host)
+            reports = []
+            for instance in self._instances:
+                report = Report(f"vrrp_instance {instance.name}")
+                before, row = ((each or {}).get(instance.name, {}) for each in (self._before, after))
+                own = [each for each in problems if each.where == report.service]
+                election = Election(self._config, instance, host, self._wire, claims, before, row, is_whole)
+                report.findings += election.findings(
+                    diagnostics, [each for each in own if each.kind not in STEPS]
+                )
+                report.findings += [failed(STEPS[each.kind], each) for each in own if each.kind in STEPS]
+                report.findings.append(self._state(instance, row, is_steady=election.is_steady))
+                report.findings += clients.findings(instance, election)
+                reports.append(report)
+            self.gaps += clients.gaps
+        return reports
+
+    def _state(self, instance: VrrpInstance, row: Mapping[str, Any], *, is_steady: bool) -> Finding:
+        if not row:
+            self.gaps.append(
+                f"no daemon runs vrrp_instance {instance.name}, so its state and trackers are unknown"
+            )
+            return untested(Step.TRACKERS, "only the daemon knows them")
+        if not is_steady or row["state"] == "INIT" or (row["state"] == "BACKUP" and not row.get("master")):
+            self.gaps.append(f"vrrp_instance {instance.name} is in an election: run the doctor again")
+        if row["state"] == "INIT":
+            return untested(Step.TRACKERS, "the instance waits for their first results")
+        return passed(
+            Step.TRACKERS, f"none has failed; {row['state']} with priority {row.get('effective_priority')}"
+        )
+
+    def _listen(self, clients: InstanceClients, wait: float) -> bool:
+        """Return whether that was long enough for two adverts of each master."""
+        wire, needed = self._wire, 2 * max(each.advert_interval for each in self._instances) + ADVERT_MARGIN
+        wire.listen(wire.began + min(needed, wait))
+        if any(map(clients.awaited, self._instances)):
+            wire.listen(wire.began + wait, clients.have_arrived)
+            clients.close_list()
+            wire.listen(time.monotonic() + ANSWER_TIME)
+        return time.monotonic() - wire.began >= needed
+
+    def _ask_neighbours(self, host: Host) -> dict[Address, set[bytes]]:
+        """Return the other hosts that claim each virtual address and peer. Absent: it cannot be asked."""
+        questions = list(self._questions(host))
+        with contextlib.closing(Prober()) as prober:
+            prober.run((), 0, questions)
+            if silent := [
+                each
+                for each in questions
+                if not (prober.claims.get(each.address) or host.is_local(each.address))
+            ]:
+                prober.run((), 0, silent)
+                prober.listen(ANSWER_TIME)
+        own = {link.mac for link in host.links.values()}
+        return {address: {each.mac for each in claims} - own for address, claims in prober.claims.items()}
+
+    def _questions(self, host: Host) -> Iterator[WhoHas]:
+        for instance in self._instances:
+            peers = (peer.address for peer in instance.unicast_peers)
+            for address in (*addresses_of(instance)[:MAX_ASKED], *peers):
+                if not address.is_link_local and (subnet := host.subnet_of(address, without_itself=True)):
+                    yield WhoHas(address, subnet[1].ip, subnet[0].name)

@@ -1,0 +1,138 @@
+"""Read adverts and TCP handshakes on all interfaces, outside of the firewall. Needs CAP_NET_RAW."""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+import struct
+import time
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import Final, NamedTuple
+
+from keepalive_py.diagnosis.prober import BUFFER_BYTES, ETH_P_ALL, Neighbour
+from keepalive_py.errors import WireError
+from keepalive_py.kernel.raw_tcp import DROP, attach
+from keepalive_py.net import Address, Endpoint
+from keepalive_py.wire import probes as packets
+from keepalive_py.wire import tcp, vrrp
+from keepalive_py.wire.probes import ETHERTYPE
+
+SNAP_BYTES: Final = 4200  # an advert with 255 IPv6 addresses
+MAX_HANDSHAKES: Final = 2000
+MAX_LATE: Final = 5000  # packets that are read after the time
+TCP_HEAD: Final = struct.Struct("!HH9xB")  # the ports and the flags
+ADVERTS: Final = (  # classic BPF
+    (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
+    (0x15, 0, 2, ETHERTYPE[4]),
+    (0x30, 0, 0, 9),  # ldb the protocol
+    (0x15, 3, 2, vrrp.PROTOCOL_AH),
+    (0x15, 0, 3, ETHERTYPE[6]),
+    (0x30, 0, 0, 6),
+    (0x15, 0, 1, vrrp.PROTOCOL_VRRP),
+    (0x06, 0, 0, SNAP_BYTES),
+    DROP,
+)
+HANDSHAKES: Final = (  # segments with SYN or RST
+    (0x28, 0, 0, 0xFFFFF000),
+    (0x15, 0, 4, ETHERTYPE[4]),
+    (0x30, 0, 0, 9),
+    (0x15, 0, 9, packets.TCP),
+    (0xB1, 0, 0, 0),  # ldx the length of the header
+    (0x05, 0, 0, 4),  # ja to the flags
+    (0x15, 0, 6, ETHERTYPE[6]),
+    (0x30, 0, 0, 6),
+    (0x15, 0, 4, packets.TCP),
+    (0x01, 0, 0, 40),  # ldx #40
+    (0x50, 0, 0, 13),  # ldb the flags
+    (0x45, 0, 1, tcp.SYN | tcp.RST),
+    (0x06, 0, 0, 128),
+    DROP,
+)
+
+
+class SeenAdvert(NamedTuple):
+    interface: str
+    is_sent: bool
+    source: Address
+    destination: Address
+    has_ah: bool
+    virtual_router_id: int
+    addresses: frozenset[Address]
+
+
+class Handshake(NamedTuple):
+    client: Endpoint
+    server: Endpoint
+
+
+class Overheard:
+    """`adverts` counts those that claim mastership. The others concern handshakes with `addresses`: `begun`
+    has the neighbours that delivered the SYN, and `passed_on` those that this node has sent on."""
+
+    def __init__(self, addresses: Collection[Address]) -> None:
+        """Raises OSError."""
+        self.adverts: Counter[SeenAdvert] = Counter()
+        self.begun: dict[Handshake, set[Neighbour]] = {}
+        self.accepted: set[Handshake] = set()
+        self.refused: set[Handshake] = set()
+        self.passed_on: set[Handshake] = set()
+        self.began = time.monotonic()
+        self._addresses = addresses
+        self._sockets: list[socket.socket] = []
+        for program in (ADVERTS, HANDSHAKES):  # a flood of SYNs must not displace the adverts
+            opened = socket.socket(
+                socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ALL)
+            )
+            self._sockets.append(opened)
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+            attach(opened, program)
+
+    def close(self) -> None:
+        for each in self._sockets:
+            each.close()
+
+    def listen(self, until: float, is_enough: Callable[[], object] = bool) -> None:
+        """Read until this time of the monotonic clock, and what has come meanwhile."""
+        late = 0
+        while late < MAX_LATE:
+            left = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)
+            if not (ready := select.select(self._sockets, [], [], left)[0]):
+                return
+            late += not left
+            for each in ready:
+                with contextlib.suppress(BlockingIOError, IndexError, ValueError, struct.error, WireError):
+                    packet, (interface, ethertype, direction, _, mac) = each.recvfrom(SNAP_BYTES)
+                    if ethertype in ETHERTYPE.values() and direction != socket.PACKET_OTHERHOST:
+                        self._on_packet(
+                            packet, direction == socket.PACKET_OUTGOING, Neighbour(interface, mac)
+                        )
+
+    def _on_packet(self, packet: bytes, is_sent: bool, neighbour: Neighbour) -> None:
+        source, destination, protocol, body = packets.split_packet(packet)
+        has_ah = protocol == vrrp.PROTOCOL_AH and body[0] == vrrp.PROTOCOL_VRRP
+        if has_ah or protocol == vrrp.PROTOCOL_VRRP:
+            advert = vrrp.decode(body[vrrp.AH_LENGTH * has_ah :], source.version)
+            number, addresses = advert.virtual_router_id, frozenset(advert.addresses)
+            seen = SeenAdvert(neighbour.interface, is_sent, source, destination, has_ah, number, addresses)
+            self.adverts.update([seen] if advert.priority else [])
+        elif protocol == packets.TCP and neighbour.interface != "lo":
+            source_port, port, flags = TCP_HEAD.unpack_from(body)
+            self._on_segment(
+                Endpoint(source, source_port), Endpoint(destination, port), flags, is_sent, neighbour
+            )
+
+    def _on_segment(
+        self, source: Endpoint, target: Endpoint, flags: int, is_sent: bool, neighbour: Neighbour
+    ) -> None:
+        if flags & (tcp.SYN | tcp.ACK) == tcp.SYN:
+            key = Handshake(source, target)
+            if target.address in self._addresses and (key in self.begun or len(self.begun) < MAX_HANDSHAKES):
+                senders = self.begun.setdefault(key, set())
+                if is_sent:
+                    self.passed_on.add(key)
+                else:
+                    senders.add(neighbour)
+        elif is_sent and flags & (tcp.SYN | tcp.RST) and (key := Handshake(target, source)) in self.begun:
+            (self.refused if flags & tcp.RST else self.accepted).add(key)
