@@ -25,6 +25,7 @@ from keepalive_py.system import identity
 __all__ = ["is_restricted", "restricted_failure", "unmet_needs", "with_rights_remedy"]
 
 CAP_SYS_ADMIN: Final = 21  # linux/capability.h
+UNIT_VARIABLES: Final = {"INVOCATION_ID", "KEEPALIVE_PY_STATE_DIRECTORY"}  # the first needs systemd 232
 INIT_SCRIPT: Final = "/etc/init.d/keepalived"
 RIGHTS_REMEDY: Final = (
     "lift the restrictions of the systemd unit: add the output of"
@@ -40,14 +41,14 @@ NAME_REMEDY: Final = (
 def _unit_status() -> str:
     """Return /proc/self/status if this process runs in our unit, else ""."""
     with contextlib.suppress(OSError):
-        if "INVOCATION_ID" in os.environ and b"/keepalive" in content_of("/proc/self/cgroup"):
+        if os.environ.keys() & UNIT_VARIABLES and b"/keepalive" in content_of("/proc/self/cgroup"):
             return content_of("/proc/self/status").decode(errors="replace")
     return ""
 
 
 def is_restricted() -> bool:
-    """Return whether the unit's hardening applies, of which the filter of system calls is a part."""
-    return "Seccomp:\t2" in _unit_status() and (_lacks_privileges() or is_read_only("/etc"))
+    """Return whether the unit's hardening applies. The systemd of RHEL 7 has no filter of system calls."""
+    return _lacks_privileges() or ("Seccomp:\t2" in _unit_status() and is_read_only("/etc"))
 
 
 def _lacks_privileges() -> bool:

@@ -1,7 +1,8 @@
 """The state directory: small files that survive a restart of the daemon.
 
 The directory is `--state-directory`, else the one in $STATE_DIRECTORY, which systemd sets for StateDirectory=
-(systemd.exec(5)). Without either nothing is saved, as with keepalived.
+(systemd.exec(5)). For an older systemd, the units set $KEEPALIVE_PY_STATE_DIRECTORY. Without any of them
+nothing is saved, as with keepalived.
 
 Files are replaced as a whole, so a reader finds the old or the new content, also after a power cut. Errors
 are logged once and not raised: `stored_files` has the rules for damaged files, and `retry` repeats failed
@@ -37,7 +38,7 @@ def state_directory(
 ) -> StateDirectory:
     """Return the directory of the command line or of systemd, or one that saves nothing."""
     path = options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0]
-    return StateDirectory(path, read_only=read_only)
+    return StateDirectory(path or environment.get("KEEPALIVE_PY_STATE_DIRECTORY", ""), read_only=read_only)
 
 
 class StateDirectory:

@@ -45,7 +45,7 @@ def test_addresses_stay_until_systemd_gives_up(unit, tmp_path):
         node.shell("systemctl start keepalive-py")
         eventually(is_announced, within=LONG, what="the address")
 
-        node.shell("systemctl kill --kill-whom=main --signal=KILL keepalive-py")
+        node.shell("systemctl kill --kill-who=main --signal=KILL keepalive-py")
         equal(lambda: shown("keepalive-py", "NRestarts"), "1", within=LONG, what="the restart")
         equal(lambda: shown("keepalive-py", "SubState"), "running", within=LONG, what="the restart")
         assert shown("keepalive-py-withdraw", "ExecMainStartTimestampMonotonic") == "0"
@@ -53,5 +53,5 @@ def test_addresses_stay_until_systemd_gives_up(unit, tmp_path):
         assert node.main_process("keepalive-py")["Seccomp"] == "2"
         node.shell("systemctl reload keepalive-py")
 
-        node.shell("systemctl kill --kill-whom=main --signal=KILL keepalive-py")
+        node.shell("systemctl kill --kill-who=main --signal=KILL keepalive-py")
         equal(is_announced, False, within=LONG, what="the withdrawal")

@@ -53,6 +53,7 @@ IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")  
 # systemd sets these for each start, and the options are already on the command line.
 NOT_INHERITED: Final = re.compile(
     r"INVOCATION_ID|PIDFILE|(RUNTIME|STATE|CACHE|LOGS|CONFIGURATION)_DIRECTORY|DAEMON_ARGS|KEEPALIVED_OPTIONS"
+    r"|KEEPALIVE_PY_STATE_DIRECTORY"
 )
 
 

@@ -192,7 +192,7 @@ def restart(turn):
 @operation
 def crash(turn):
     with turn.new_daemon():
-        turn.node.shell("systemctl kill --kill-whom=main --signal=KILL keepalive-py")
+        turn.node.shell("systemctl kill --kill-who=main --signal=KILL keepalive-py")
         time.sleep(0.8)
         assert {VIP, SHOP, RANGE} <= turn.site.attracted(turn.n)
 
@@ -200,7 +200,7 @@ def crash(turn):
 @operation
 def upgrade(turn):
     with turn.new_daemon():
-        turn.node.shell("systemctl kill --kill-whom=main --signal=RTMIN+10 keepalive-py")
+        turn.node.shell("systemctl kill --kill-who=main --signal=RTMIN+10 keepalive-py")
 
 
 @operation

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -65,6 +66,16 @@ def test_withdraw_after_a_crash_or_always(
     else:
         monkeypatch.delenv("SERVICE_RESULT", raising=False)
     assert ctl.main(["announcer", "withdraw", "--state-directory", str(tmp_path), *options]) == 0
+    assert taken == ([VIP] if goes else [])
+
+
+@pytest.mark.parametrize(("last", "goes"), [("active", False), ("failed", True), ("", True)])
+def test_withdraw_waits_for_the_outcome_of_a_restart(taken, monkeypatch, tmp_path, last, goes):
+    states = iter(("activating", "activating", last))
+    monkeypatch.setattr(vips, "POLL_INTERVAL", 0)
+    monkeypatch.setattr(vips, "run_blocking", lambda *_: SimpleNamespace(stdout=f"{next(states)}\n"))
+    words = ["announcer", "withdraw", "--state-directory", str(tmp_path), "--unless-restarted=a.service"]
+    assert ctl.main(words) == 0
     assert taken == ([VIP] if goes else [])
 
 

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.sources.template import rendered
+from keepalive_py.system.options import Options
+from keepalive_py.system.state_directory import state_directory
 
 ROOT = Path(__file__).resolve().parents[3]
 UNITS = sorted((ROOT / "examples" / "systemd").glob("*.service"))
@@ -38,3 +40,26 @@ def test_the_drop_in_for_scripts_lifts_each_restriction() -> None:
     assert (
         {"UMask"} < set(re.findall(r"(?m)^(\w+)=", restrictions)) <= set(re.findall(r"(?m)^(\w+)=", lifted))
     )
+
+
+@pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
+def test_a_unit_has_nothing_that_an_old_systemd_misreads(path: Path) -> None:
+    text = path.read_text()
+    assert len(re.findall("(?m)^CapabilityBoundingSet=", text)) == 1  # it would intersect several
+    assert re.findall("(?m)^SystemCallFilter=(.)", text)[0] == "~"  # it ignores the groups that it lacks
+    for name in re.findall("(?m)^StateDirectory=(.*)", text):
+        variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", text))
+        assert state_directory(Options(), variables).path == f"/var/lib/{name}"
+        assert state_directory(Options(), variables | {"STATE_DIRECTORY": "/own"}).path == "/own"
+
+
+def test_commands_have_only_options_that_the_systemctl_of_rhel_7_knows() -> None:
+    files = [ROOT / "README.md"]
+    for directory in ("docs", "examples", "keepalive_py", "packaging"):
+        files += [path for path in (ROOT / directory).rglob("*") if path.is_file() and path.suffix != ".pyc"]
+    commands = re.findall(
+        r"systemctl[ \"][^`|;&)\n]*", "\n".join(f.read_text(errors="replace") for f in files)
+    )
+    assert set(re.findall(r"--[a-z-]+", " ".join(commands))) <= {
+        "--kill-who", "--no-block", "--no-reload", "--now", "--property", "--quiet", "--signal",
+    }  # fmt: skip

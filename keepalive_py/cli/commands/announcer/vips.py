@@ -4,8 +4,11 @@ without the daemon."""
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
+import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -20,6 +23,9 @@ from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Position
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.system import stored_files
+from keepalive_py.system.subprocesses import run_blocking
+
+SYSTEMCTL_TIMEOUT, POLL_INTERVAL = 30.0, 0.2  # s
 
 
 def directory_argument(parser: argparse.ArgumentParser) -> None:
@@ -43,6 +49,22 @@ def withdraw_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="for ExecStopPost=: do nothing if $SERVICE_RESULT is success",
     )
+    parser.add_argument(
+        "--unless-restarted",
+        metavar="UNIT",
+        help="for OnFailure=: wait while systemd restarts UNIT, and do nothing if it then runs",
+    )
+
+
+def is_restarted(unit: str) -> bool:
+    """Return whether the unit runs again. Without an answer of systemd, it does not."""
+    with contextlib.suppress(OSError, subprocess.SubprocessError):
+        while (
+            state := run_blocking(["systemctl", "is-active", unit], SYSTEMCTL_TIMEOUT).stdout
+        ) == "activating\n":
+            time.sleep(POLL_INTERVAL)
+        return state == "active\n"
+    return False
 
 
 def withdraw(args: argparse.Namespace) -> int:
@@ -50,6 +72,9 @@ def withdraw(args: argparse.Namespace) -> int:
     this after a start that was refused because of a running daemon."""
     if args.after_crash and os.environ.get("SERVICE_RESULT", "success") == "success":
         return 0  # the daemon stopped in order and applied on_stop
+    if args.unless_restarted and is_restarted(args.unless_restarted):
+        print(f"{args.unless_restarted} runs again: its addresses stay")
+        return 0
     if managers := find_managers():
         print(f"{managers[0]} balances the traffic of this node: its addresses stay")
         return 0
