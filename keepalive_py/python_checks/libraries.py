@@ -17,7 +17,7 @@ EXTRAS: Final = {
     "ldap": {"ldap3": "ldap3>=2.9.1"},
     "grpc": {"grpclib": "grpclib>=0.4.7", "google.protobuf": "protobuf>=4"},
 }
-PACKAGE_PREFIX: Final = "/usr/lib/keepalive-py"  # the environment of the Debian package, which has no pip
+PACKAGE_PREFIX: Final = "/usr/lib/keepalive-py"  # the environment of our packages, which has no pip
 LOCAL_LIBRARIES: Final = "/usr/local/lib/keepalive-py"
 DEBIAN_LIBRARIES: Final = "/usr/lib/python3/dist-packages"
 
@@ -29,7 +29,10 @@ def named_directories() -> list[str]:
 def search_path() -> list[str]:
     """Return the directories that a worker searches after those of its interpreter."""
     named = named_directories()
-    return [*named, LOCAL_LIBRARIES, DEBIAN_LIBRARIES] if sys.prefix == PACKAGE_PREFIX else named
+    if sys.prefix != PACKAGE_PREFIX:
+        return named
+    has_own_python = sys.base_prefix == PACKAGE_PREFIX  # Debian's libraries are for another version
+    return [*named, LOCAL_LIBRARIES] if has_own_python else [*named, LOCAL_LIBRARIES, DEBIAN_LIBRARIES]
 
 
 def find_missing(extra: str) -> str:
