@@ -17,5 +17,9 @@ def require_equal_effects(*words):
     command = [sys.executable, "-m", "lab.generated_files", *words]
     done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode:
-        found = [line for line in done.stdout.splitlines() if line.startswith("seed ")]
-        raise (AssertionError if found and all(map(ON_THE_WAY.match, found)) else WrongState)(done.stdout)
+        raise failure(done.stdout)
+
+
+def failure(output):
+    found = [line for line in output.splitlines() if line.startswith("seed ")]
+    return (AssertionError if found and all(map(ON_THE_WAY.match, found)) else WrongState)(output)

@@ -4,8 +4,9 @@ import re
 from pathlib import Path
 
 from lab.generated_files import files
-from lab.generated_files.comparison import may_repeat
+from lab.generated_files.command import failure
 from lab.generated_files.values import LEFT_OUT, UNKNOWN
+from lab.stalls import may_come_from_a_stall
 
 # The names in keepalived.conf(5) of version 2.4.3.
 MANUAL = set(Path(files.__file__).with_name("manual_keywords.txt").read_text().split())
@@ -39,7 +40,10 @@ def test_each_reason_is_about_a_keyword():
 
 def test_a_trial_is_repeated_only_for_its_way_after_a_stall():
     way, state = "start: FIFO INSTANCE I1: keepalived [], here ['FAULT']", "start: address 10.3.1.1: ..."
-    assert may_repeat([way], 0.3)
-    assert not may_repeat([way], 0)
-    assert not may_repeat([way, state], 0.3)
-    assert not may_repeat([way, "start: the log has a traceback"], 0.3)
+
+    def may_repeat(*found):
+        return may_come_from_a_stall(failure("".join(f"seed 1: {each}\n" for each in found)))
+
+    assert may_repeat(way)
+    assert not may_repeat(way, state)
+    assert not may_repeat(way, "start: the log has a traceback")
