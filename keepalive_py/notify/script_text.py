@@ -44,7 +44,7 @@ COMMAND: Final = (
 )
 PRIVILEGED: Final = (
     "sudo|su|runuser|u?mount|drbdadm|exportfs|vgchange|lvchange|nsenter|unshare|podman|ip netns|reboot"
-    r"|sendmail|mailx?|crontab|dmesg|ntpdate|lsof|fuser|(?:ss|netstat) +-\w*p\w*|chown|install .*-o"
+    r"|sendmail|mailx?|mutt|crontab|dmesg|ntpdate|lsof|fuser|(?:ss|netstat) +-\w*p\w*|chown|install .*-o"
 )
 PATH: Final = r"(?<![\w$})./:-])/[\w./+@-]+"
 

@@ -35,6 +35,24 @@ NEEDS = (
     "nft add table ip own",
     "sysctl -w net.ipv4.ip_nonlocal_bind=1",
     "ss -Hlxp | grep systemd-journal",
+    "netstat -na | grep -q LISTEN",
+    "sudo netstat -anp | grep -q systemd-journal",
+    "ifconfig lo",
+    "mkdir -p /var/own",
+    "date &>>/srv/log",
+    "date | tee -a /srv/copy 2>&1",
+    "echo MASTER >/tmp/state",
+    "date | logger -u /run/systemd/journal/dev-log",
+    "ip rule add from 10.9.0.1 table 9 && ip rule del from 10.9.0.1 table 9",
+    "iptables -t nat -F",
+    "conntrack -F",
+    "mountpoint -q /run",
+    "ls ~root/",
+    "date | mutt -s state root",
+    "nginx -p /run -e errors -c /etc/page.conf && curl -fs 127.0.0.1:81 && killall -w nginx",
+    "kill -USR2 $(cat /run/keepalived.pid)",
+    "sudo pkill -0 keepalived",
+    "systemctl is-active keepalived.service",
     "kill -0 $(cat /run/keepalived.pid)",
     "killall -0 keepalived",
     "pkill -0 keepalived",
@@ -83,6 +101,10 @@ def test_each_need_of_a_script_is_met_after_a_takeover_and_named_without_one(nod
     node.write("/etc/sudoers.d/test", "Defaults !fqdn\nnobody ALL=NOPASSWD: ALL\n", 0o440)
     node.write("/etc/hosts", "127.0.0.1 localhost node1\n")
     node.write("/opt/server/sbin/start", '#!/bin/sh\ncd "${0%/*}" && date >log\n', 0o755)
+    node.write("/usr/bin/mutt", "#!/bin/sh\ncat >>~root/sent\n", 0o755)  # as it keeps a copy of each mail
+    node.write(
+        "/etc/page.conf", "pid pid; events {} http { access_log off; server { listen 81; return 200; } }"
+    )
     lines = (f"( {need} ) || echo $LINENO >>/run/no" for need in NEEDS)
     node.script("notify", "\n".join((*lines, "touch /run/done")))
     node.configure(instance(255, f"notify_master {ETC}/notify"))
@@ -108,7 +130,7 @@ def test_each_need_of_a_script_is_met_after_a_takeover_and_named_without_one(nod
     node.wait("keepalive-ctl status --json | grep 'vrrp_script app'")
     places = ", ".join(each["evidence"] for each in problems(node)).split(", ")
     named = {need for line, need in enumerate(NEEDS, 2) if f"{ETC}/notify:{line}" in places}
-    print(f"hardened: {len(NEEDS) - len(unmet)} work, {len(unmet & named)} fail and are named")
+    print(f"hardened: {len(NEEDS) - len(unmet)} work, {len(unmet & named)} fail and are named: {unmet}")
     assert unmet - named == set()
     assert unmet >= {"date >/opt/state", "pidof keepalived"}
     assert named.isdisjoint(NEEDS[:5])
