@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from keepalive_py.component import Component
@@ -28,6 +29,9 @@ from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
 TITLES: Final = {IPVS: "IPVS", NFTABLES: "the nftables dataplane", PATCHED: PATCHED, DPVS: "DPVS"}
+SPLIT_PERSISTENCE: Final = (
+    "in spite of nftables_ipvs, each address and port of a group has its own persistence"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +219,12 @@ class Capabilities(Component):
         return ""
 
 
+def splits_persistence(vs: VirtualServer, config: Config) -> bool:
+    """Return whether the virtual server relies on one mark for its group, which only IPVS gets."""
+    has_marks = vs.persistence_timeout and config.global_defs.nftables_ipvs is not None
+    return bool(has_marks) and len(list(slots(vs, config))) > 1
+
+
 def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
     """Return what is known without the kernel: the services that get no traffic, and the features that have
     no effect. The `forwarder` may be "auto"."""
@@ -230,6 +240,8 @@ def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
         keys = Needs(config, NO_MARKS, in_ipvs=forwarder != NFTABLES).not_proxied
         lack = "on a standard kernel, `syn_proxy` needs FNAT by address and port"
         unused += (f"{key}: {lack}" for key in keys)
+    if forwarder == NFTABLES:
+        unused += (f"{place}: {SPLIT_PERSISTENCE}" for place in islice(_each(splits_persistence)(config), 1))
     return refused, unused
 
 

@@ -14,7 +14,7 @@ from keepalive_py.config.blocks.flowtable import Flowtable, flowtable_of
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.capabilities import FLOWTABLE, Capabilities
+from keepalive_py.dataplane.capabilities import FLOWTABLE, SPLIT_PERSISTENCE, Capabilities, splits_persistence
 from keepalive_py.dataplane.nftables import NAME, flowtable
 from keepalive_py.dataplane.nftables.saved_flowtable import find_saved
 from keepalive_py.dataplane.nftables.support import (
@@ -90,9 +90,8 @@ def _substitutions(config: Config) -> Iterator[Problem]:
     services: dict[str, list[ServiceKey]] = defaultdict(list)
     for vs in config.virtual_servers:
         own = list(slots(vs, config))
-        if vs.persistence_timeout and config.global_defs.nftables_ipvs is not None and len(own) > 1:
-            text = "in spite of nftables_ipvs, each address and port of a group has its own persistence"
-            services[text].append(own[0].service.key)
+        if splits_persistence(vs, config):
+            services[SPLIT_PERSISTENCE].append(own[0].service.key)
         for slot in own:
             for text in substitutions(slot.service):
                 services[text].append(slot.service.key)

@@ -18,15 +18,16 @@ def main():
         for number, row in enumerate(rows.array())
         if row["dataplane"] == args.dataplane and number in (args.numbers or [number])
     ]  # fmt: skip
-    wrong = 0
+    wrong = partial = 0
     for number, row in chosen:
         began, verdict = time.monotonic(), "right"
         try:
-            trial.run(row)
+            if untested := trial.run(row):
+                partial, verdict = partial + 1, f"right, but {untested}"
         except Exception as error:
             wrong, verdict = wrong + 1, f"WRONG: {type(error).__name__}: {error}"
         print(f"{number}: {rows.title(row)}: {time.monotonic() - began:.0f} s: {verdict}", flush=True)
-    print(f"{len(chosen)} rows, {wrong} wrong")
+    print(f"{len(chosen)} rows, {wrong} wrong, {partial} without a feature that this kernel lacks")
     return bool(wrong)
 
 

@@ -104,6 +104,9 @@ REFUSED = [
     ({"flowtable": "on", "dataplane": "ipvs"}, "`flowtable`"),
     ({"flowtable": "on", "replication": "on"}, "`flowtable`"),
 ]
+# Rows have these three together, since each two of them work. `-t --strict` refuses them too, and the status
+# must have that problem and no other.
+NAMED = {"dataplane": "nftables", "group": "marks", "persistence": "on"}, "has its own persistence"
 PLAIN = {name: next(iter(values)) for name, values in FEATURES.items()}
 
 

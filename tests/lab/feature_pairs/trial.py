@@ -9,13 +9,14 @@ import socket
 import tempfile
 from pathlib import Path
 
+from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import equal, eventually
 from lab.daemons import QuickKeepalivePy
 from lab.deaths import LOCAL, set_rules
 from lab.feature_pairs import peers
-from lab.feature_pairs.rows import CHECK_PORT, OTHER_LOCAL, OTHER_VIP, PORT, address_of, configuration
+from lab.feature_pairs.rows import CHECK_PORT, NAMED, OTHER_LOCAL, OTHER_VIP, PORT, address_of, configuration
 from lab.topology import VIP, Topology
 
 PATIENCE = 45  # s
@@ -28,11 +29,12 @@ CHANGES = re.compile("(Adding|Removing|Enabling|Disabling|Ejecting) service|Ente
 
 
 def run(row):
-    """Raises AssertionError."""
+    """Return what could not be tested here, or "". Raises AssertionError."""
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         home.chmod(0o755)
-        Trial(row, home, stack).play()
+        (trial := Trial(row, home, stack)).play()
+    return "this kernel has no flowtables" * trial.lacks_flowtables
 
 
 def write_files(home):
@@ -45,6 +47,7 @@ def write_files(home):
 class Trial:
     def __init__(self, row, home, stack):
         self.row, self.home, self.family, self.stack = row, home, row["family"], stack
+        self.lacks_flowtables = row["flowtable"] == "on" and bool(find_lack(Facility.FLOWTABLE, None))
         write_files(home)
         self.site = stack.enter_context(contextlib.closing(Topology(method=row["method"].removeprefix("F"))))
         client, node = self.site.client, self.site.node
@@ -137,7 +140,14 @@ class Trial:
         )
 
     def require_clean_status(self):
-        equal(lambda: self.daemon.status()["problems"], [], within=PATIENCE, what="a clean status")
+        expected = [NAMED[1]] * (NAMED[0].items() <= self.row.items())
+        expected += [Facility.FLOWTABLE.value] * self.lacks_flowtables
+
+        def problems():
+            found = map(str, self.daemon.status()["problems"])
+            return sorted(next((words for words in expected if words in each), each) for each in found)
+
+        equal(problems, sorted(expected), within=PATIENCE, what="a clean status")
 
     def kernel_state(self):
         """The handles show a rule that was written again."""
