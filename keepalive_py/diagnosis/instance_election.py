@@ -11,6 +11,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_consistency import is_strict, version_of
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.overheard import Overheard, SeenAdvert
+from keepalive_py.diagnosis.owners import moving_remedy
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.net import Address, Family
@@ -22,10 +23,6 @@ __all__ = ["Election", "addresses_of"]
 Row = Mapping[str, Any]
 
 SAME_SETTINGS: Final = "give the instance the same {} on all nodes"
-ELSEWHERE: Final = (
-    "if that is a node, run the doctor there; if both send and neither receives, the network between them"
-    " drops IP protocol 112 or multicast; on any other host, remove the address"
-)
 STACKED: Final = ("macvlan", "ipvlan")  # the links of use_vmac and use_ipvlan
 
 
@@ -219,6 +216,7 @@ class Election:
 
     def _second_master(self, known: Sequence[Problem]) -> Finding:
         """The cause is not on this node."""
+        kind = "vrrp_second_master"
         if self.heard:
             what = "two nodes are masters: the other one does not take this node's adverts"
             evidence, remedy = f"{self.heard[0].source} goes on advertising", "run the doctor on that node"
@@ -226,11 +224,13 @@ class Election:
             mac, address = next(iter(self._owners.items()))
             what, evidence = "another host has the address too", f"{mac.hex(':')} claims {address}"
             evidence += ", and no advert of it arrives" if self._is_whole else ""
-            remedy = ELSEWHERE
+            remedy = moving_remedy(address)
+            if not self._row.get("other_master"):  # a master would claim it again and again
+                kind = "second_owner"
         else:
             what, remedy = "another node is master too", "run the doctor on that node"
             evidence = "; ".join(each.evidence for each in known)
-        return self._problem(Step.ADDRESS, "vrrp_second_master", what, evidence, remedy, is_critical=True)
+        return self._problem(Step.ADDRESS, kind, what, evidence, remedy, is_critical=True)
 
     # ------------------------------------------------------------ the steps without a cause
 

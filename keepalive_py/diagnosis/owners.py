@@ -22,6 +22,14 @@ def questions(host: Host, service: Service) -> Iterator[WhoHas]:
             yield WhoHas(address, subnet[1].ip, subnet[0].name)
 
 
+def moving_remedy(address: Address) -> str:
+    """The other owner of an address of VRRP may be a node that hears no adverts."""
+    return (
+        f"remove {address} from that host; if it is the other node, compare unicast_peer and interface, and"
+        " let IP protocol 112 pass its firewall and the network"
+    )
+
+
 def second_owners(
     host: Host,
     service: Service,
@@ -49,6 +57,7 @@ def second_owners(
                 remedy = "on the server: " + (ARP_REMEDY if address.version == 4 else f"move {address} to lo")
             elif len(macs) > 1 or host.is_local(address):
                 kind, remedy = "second_owner", f"remove {address} from that host, or use another address"
+                remedy = moving_remedy(address) if address in managed else remedy
                 what = f"another host has the {'local' if address in service.local else 'virtual'} address"
             else:
                 continue

@@ -29,7 +29,7 @@ from lab.vrrp_pair import ADDRESS, Node, Pair
 LIMIT = 60.0  # s
 SETTLE_TIME = 7.0  # s in which a pair has elected its master, and a node in FAULT has missed the adverts
 # These say what is wrong without a cause, so they are right wherever the pair shows it.
-TWO_MASTERS, NO_MASTER = "vrrp_second_master", "vrrp_no_master"
+SYMPTOMS = {0: {"vrrp_no_master"}, 1: set(), 2: {"vrrp_second_master", "second_owner"}}  # by masters
 
 
 class Result(NamedTuple):
@@ -229,7 +229,7 @@ def run_case(seed: int) -> Result:
     }
     states, is_broken = [each["state"] for each in results], not all(served) or masters != 1
     is_noticed = set(states) != {"ok"} if is_broken else "critical" not in states
-    true = causes | {0: {NO_MASTER}, 1: set(), 2: {TWO_MASTERS}}[masters]
+    true = causes | SYMPTOMS[masters]
     agrees = is_noticed and named <= true and (bool(causes) or states == ["ok", "ok"])
     text = f"seed {seed}, {fault.__name__}: {sides}\n    {sum(served)} of {len(served)} served"
     text += f", {masters} masters; {named}"

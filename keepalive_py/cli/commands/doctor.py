@@ -54,6 +54,7 @@ SYMPTOMS: Final = {
     ),
     "vrrp_second_master": ("second_owner",),
 }  # fmt: skip
+EXPLAINING_AN_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
 MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
 
 
@@ -206,13 +207,9 @@ def conclude(
     reports = (*examination.instances, *examination.reports)
     of_vrrp = (problem for report in examination.instances for problem in report.problems())
     causes = {problem.kind for problem in of_vrrp if problem.severity is Severity.CRITICAL}
-    for report in examination.instances:
-        if any(
-            each.kind == "server_answers_arp"
-            for service in examination.reports
-            for each in service.problems()
-        ):
-            report.findings = without(report.findings, {"vrrp_second_master"})
+    of_services = {problem.kind for report in examination.reports for problem in report.problems()}
+    for report in examination.instances if of_services & EXPLAINING_AN_OWNER else ():
+        report.findings = without(report.findings, {"second_owner"})
     for report in examination.reports:
         report.findings = without(
             report.findings, {kind for each in causes for kind in SYMPTOMS.get(each, ())}
