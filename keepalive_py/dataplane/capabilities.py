@@ -242,6 +242,8 @@ def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
         unused += (f"{key}: {lack}" for key in keys)
     if forwarder == NFTABLES:
         unused += (f"{place}: {SPLIT_PERSISTENCE}" for place in islice(_each(splits_persistence)(config), 1))
+    if forwarder == IPVS and config.global_defs.nftables_unowned and Policies(config).guarded:
+        unused.append("with `nftables_unowned`, a firewall reload lifts the access lists for a moment")
     return refused, unused
 
 

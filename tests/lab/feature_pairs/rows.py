@@ -106,7 +106,10 @@ REFUSED = [
 ]
 # Rows have these three together, since each two of them work. `-t --strict` refuses them too, and the status
 # must have that problem and no other.
-NAMED = {"dataplane": "nftables", "group": "marks", "persistence": "on"}, "has its own persistence"
+NAMED = [
+    ({"dataplane": "nftables", "group": "marks", "persistence": "on"}, "has its own persistence"),
+    ({"dataplane": "ipvs", "access": "on", "tables": "unowned"}, "lifts the access lists"),
+]
 PLAIN = {name: next(iter(values)) for name, values in FEATURES.items()}
 
 
@@ -140,7 +143,7 @@ def configuration(row, home, local=LOCAL):
     family, kind = row["family"], row["check"]
     fragments = [FEATURES[name][value] for name, value in row.items()]
     fragments.append(
-        of_service("protocol TCP; lvs_sched wrr; delay_loop 0.5; warmup 0; delay_before_retry 0.3")
+        of_service("protocol TCP; lvs_sched wrr; delay_loop 1; warmup 0; delay_before_retry 0.3")
     )
     check = f"real_server $server {PORT} {{ {kind.split()[0]} {{ {CHECKS[kind]} }} }}"
     for number in (1, 2):

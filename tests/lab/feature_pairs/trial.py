@@ -140,7 +140,7 @@ class Trial:
         )
 
     def require_clean_status(self):
-        expected = [NAMED[1]] * (NAMED[0].items() <= self.row.items())
+        expected = [words for three, words in NAMED if three.items() <= self.row.items()]
         expected += [Facility.FLOWTABLE.value] * self.lacks_flowtables
 
         def problems():

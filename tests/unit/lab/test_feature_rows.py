@@ -33,7 +33,7 @@ def test_each_pair_is_in_a_row_or_refused():
     assert pairs - covered == {frozenset(each.items()) for each in (*follow, *(p for p, _ in rows.REFUSED))}
 
 
-@pytest.mark.parametrize(("pair", "words"), [*rows.REFUSED, rows.NAMED], ids=str)
+@pytest.mark.parametrize(("pair", "words"), [*rows.REFUSED, *rows.NAMED], ids=str)
 def test_a_pair_without_a_row_is_refused_by_name(pair, words, tmp_path):
     trial.write_files(tmp_path)
     status, output = run_test(rows.PLAIN | pair, tmp_path)
