@@ -117,6 +117,11 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "syn_proxy_services_above_rate": (GAUGE, "Services that have sent SYN cookies in the last 30 s."),
     "syn_proxy_events_total": (COUNTER, "SYNs that got a cookie, and ACKs with a valid or another one."),
     "access_refused_packets_total": (COUNTER, "Packets that the access lists of a service have dropped."),
+    # connection tracking, and the ports of the fullest local address
+    "capacity_used": (GAUGE, "Entries of conntrack, or ports of the fullest local address to one server."),
+    "capacity_limit": (GAUGE, "How many of them there can be at present."),
+    "capacity_evicted_sessions_total": (COUNTER, "Idle sessions that were ended to make room."),
+    "capacity_dropped_connections_total": (COUNTER, "New connections that found no room."),
     # session replication
     "replication_member_connected": (GAUGE, "Whether this node is connected to the member."),
     "replication_delay_seconds": (GAUGE, "Time until the member had processed what this node sent."),
@@ -238,6 +243,8 @@ def daemon_metrics(out: Exposition, state: Json) -> None:
         out.add("syn_proxy_services_above_rate", proxy["services_above_rate"])
         for event, count in proxy["counters"].items():
             out.add("syn_proxy_events_total", count, labelled(event=event))
+    if state.get("capacity"):
+        capacity_metrics(out, state["capacity"])
     if state["session_replication"]:
         replication_metrics(out, state["session_replication"])
     if state["cluster"]:
@@ -327,6 +334,15 @@ def client_address_metrics(out: Exposition, state: Json) -> None:
     out.add("toa_insert_services", state["services"])
     for result, number in state["counters"].items():
         out.add("toa_insert_packets_total", number, labelled(result=result))
+
+
+def capacity_metrics(out: Exposition, capacity: Json) -> None:
+    for row in capacity["resources"]:
+        for name in ("used", "limit"):
+            out.add(f"capacity_{name}", row[name], labelled(resource=row["resource"]))
+    for name in ("evicted_sessions", "dropped_connections"):
+        for resource, count in capacity[name].items():
+            out.add(f"capacity_{name}_total", count, labelled(resource=resource))
 
 
 def replication_metrics(out: Exposition, replication: Json) -> None:

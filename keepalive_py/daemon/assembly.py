@@ -46,6 +46,7 @@ from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import REPLICATION, Capabilities
+from keepalive_py.dataplane.capacity.component import Capacity
 from keepalive_py.dataplane.drift import VIP_MOVED
 from keepalive_py.dataplane.former import FormerDataplane
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
@@ -203,6 +204,7 @@ class Assembly:
             SessionRules(dataplane, source.fwmarks, tables),
             Leftovers(writer, tables, balances=options.serve_checkers),
             TableSizes(forwarder),
+            Capacity(dataplane, forwarder),
             # Before the announcer, which may wait for a drain: it decides what is checked.
             HaSuspend(balancer, host.open_rtnetlink),
             modules,  # before the announcer, which asks for their state

@@ -43,7 +43,8 @@ from keepalive_py.daemon.status.snapshot import (
     virtual_server,
 )
 from keepalive_py.dataplane.access.component import AccessLists
-from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
+from keepalive_py.dataplane.capacity.component import Capacity
+from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
@@ -127,7 +128,8 @@ class ControlBackend:
             "client_addresses": status[OptionInserter.name],
             "syn_proxy": status[SessionRules.name] or None,
             "refused_packets": status[AccessLists.name],
-            "local_addresses_full": status[LocalAddresses.name].get("full", []),
+            "local_addresses_full": self._components.get(Capacity).port_usage()["full"],
+            "capacity": status[Capacity.name] or None,
             "session_replication": status[SessionReplicator.name] or None,
             "stop_obstacle": self._stop_obstacle(problems),
             "config_files": list(self._context.config.files),
@@ -198,9 +200,9 @@ class ControlBackend:
         return self._context
 
     async def _read_counters(self, *, servers: bool = True) -> AllCounters:
-        read = self._balancer.writer.dataplane.counters  # that of another program may lack the argument
+        dataplane = self._balancer.writer.dataplane  # that of another program may lack the argument
         with contextlib.suppress(KeepaliveError, OSError):
-            return await (read() if servers else read(servers=False))
+            return await (estimate_counters(dataplane) if servers else dataplane.counters(servers=False))
         return NO_COUNTERS
 
     def run_checks(self, service: str, server: str) -> int:

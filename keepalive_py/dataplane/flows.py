@@ -1,4 +1,4 @@
-"""The tracked connections of the services. The functions read the whole table of conntrack, and block."""
+"""The tracked connections of the services. The functions read the table of conntrack, and block."""
 
 from __future__ import annotations
 
@@ -8,15 +8,19 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 from typing import Final
 
+from keepalive_py.dataplane.fullnat.port_table import release_ports
 from keepalive_py.kernel.codecs import conntrack, conntrack_changes
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
-from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
+from keepalive_py.sessions.model import Session
 
 MAX_REQUESTS: Final = 500  # of one send
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
 SCAN_PAUSE: Final = 20  # times its duration
+SAMPLE_SIZE: Final = 10_000  # entries
+QUICK_SAMPLE, SAMPLE_PAUSE = 0.03, 100  # the same for a sample
 
 Member = tuple[ServiceKey, Endpoint]  # a real server of a service
 Path = tuple[int, bytes, int, bytes, int]  # protocol, virtual address and port, server's address and port
@@ -36,27 +40,28 @@ def _has(table: Table, member: Member) -> bool:
     return member[0] in table and member[1] in table[member[0]].destinations
 
 
-def count(table: Table) -> Counter[tuple[Member, bool]]:
+def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
     """Count the connections of each member, by whether they are active. As in IPVS, those of UDP never
-    are."""
+    are. With a `sample_size`, the counts of a larger table are estimates."""
+    found: Iterable[Session]
+    found, scale = sessions.sample(sample_size) if sample_size else (sessions.tracked(), 1.0)
     paths = Counter(
         ((each.protocol, each.virtual, each.virtual_port, each.server, each.server_port), each.state)
-        for family in Family
-        if any(key.family is family for key in table)
-        for each in sessions.tracked(family)
+        for each in found
     )
     marks = [key for key in table if key.fwmark]
     counts = Counter[tuple[Member, bool]]()
     for (path, state), number in paths.items():
         if member := next((each for each in _members(path, marks) if _has(table, each)), None):
-            counts[member, state == "ESTABLISHED"] += number
+            counts[member, state == "ESTABLISHED"] += round(number * scale)
     return counts
 
 
 class ConnectionCounts:
-    """The latest result of `count`."""
+    """The latest result of `count`, which is exact or takes the same time for any number of connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_exact: bool = True) -> None:
+        self._sample_size = 0 if is_exact else SAMPLE_SIZE
         self._counts = Counter[tuple[Member, bool]]()
         self._due = 0.0
         self._table: Table = {}
@@ -66,9 +71,10 @@ class ConnectionCounts:
         if time.monotonic() < self._due and table == self._table:
             return
         began = time.thread_time()
-        self._counts, self._table = count(table), table
+        self._counts, self._table = count(table, self._sample_size), table
         cost = time.thread_time() - began
-        self._due = time.monotonic() + SCAN_PAUSE * cost if cost > QUICK_SCAN else 0.0
+        quick, pause = (QUICK_SAMPLE, SAMPLE_PAUSE) if self._sample_size else (QUICK_SCAN, SCAN_PAUSE)
+        self._due = time.monotonic() + pause * cost if cost > quick else 0.0
 
     def of(self, member: Member) -> tuple[int, int]:
         """Return the active and the inactive connections."""
@@ -100,7 +106,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
             verdicts[path] = is_stale(path)
         if verdicts[path]:
             stale.append(flow)
-    _delete(stale)
+    delete(stale)
 
 
 def delete_unanswered(servers: Collection[tuple[bytes, int]], spared: Collection[tuple[bytes, int]]) -> None:
@@ -113,6 +119,12 @@ def delete_unanswered(servers: Collection[tuple[bytes, int]], spared: Collection
         if (flow.virtual, flow.virtual_port) not in spared and (flow.virtual, 0) not in spared
         if conntrack.decode_state(view, 0, len(view), flow.protocol)[0] == "SYN_SENT"
     )
+
+
+def delete(flows: Collection[conntrack.Flow]) -> None:
+    """Delete connections that may have been established."""
+    _delete(flows)
+    release_ports(flows)
 
 
 def _delete(flows: Iterable[conntrack.Flow]) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Sequence
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark_table import FwmarkTable, Marked
-from keepalive_py.dataplane.interface import Dataplane, StepError
+from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
 from keepalive_py.dataplane.layer import Layer
 from keepalive_py.errors import KernelError
 from keepalive_py.net import Family
@@ -31,6 +31,12 @@ def snat_layer(dataplane: Dataplane) -> SnatDataplane | None:
     """Return the layer that watches nf_tables. Only the dataplanes of the kernel have one."""
     inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
     return inner if isinstance(inner, SnatDataplane) else None
+
+
+async def estimate_counters(dataplane: Dataplane) -> dict[ServiceKey, ServiceCounters]:
+    """Return the counters for a display, in a time that does not grow with the sessions."""
+    layer = snat_layer(dataplane)
+    return await (dataplane.counters() if layer is None else layer.estimate_counters())
 
 
 class FwmarkDataplane(Layer):

@@ -82,9 +82,10 @@ class KeptTable:
         *,
         adopts: bool = True,
         every: float = INTERVAL,
+        kind: type[NamedTable] = NamedTable,
     ) -> None:
         self._keeper, self._name, self._owner = keeper, name, owner
-        self._adopts, self._every = adopts, every
+        self._adopts, self._every, self._kind = adopts, every, kind
         self.kernel: NamedTable | None = None
         self._wanted = Objects()
         self._written: Objects | None = None
@@ -94,7 +95,7 @@ class KeptTable:
         """Make the table have just these objects; without chains, remove it."""
 
         if wanted is not self._written:
-            self.kernel, self._written = self.kernel or NamedTable(self._name, namespace), None
+            self.kernel, self._written = self.kernel or self._kind(self._name, namespace), None
             self._wanted = wanted
             await self.use(self._write)
             self._written = wanted
@@ -134,7 +135,7 @@ class KeptTable:
     async def _repair(self) -> None:
         try:
             if self._written is not None:
-                await self.use(NamedTable.repair)
+                await self.use(self._kind.repair)
         except (KeepaliveError, OSError):
             self._written = None
             if self._owner is not None:

@@ -17,6 +17,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
+from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import Conditions, is_shared
@@ -257,7 +258,7 @@ class Diagnosis(Component):
         _, cost = await self._in_thread(lambda: self._sample_connections(table, owned))
         if self._refusals.watched and time.monotonic() >= self._counters_due:
             began = time.process_time()
-            self._refusals.compare(await self._dataplane.counters(), time.monotonic())
+            self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
             self._counters_due = time.monotonic() + PAUSE_FACTOR * (time.process_time() - began)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:

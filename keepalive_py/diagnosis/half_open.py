@@ -34,7 +34,7 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
             sessions = list(proc.parse(islice(lines, SAMPLE_SIZE)))
     else:
         sessions, longest_copy = [], kernel.copy_time()
-        with contextlib.closing(kernel.entries()) as entries:  # type: ignore[type-var]
+        with contextlib.closing(kernel.entries()) as entries:
             for view in islice(entries, SAMPLE_SIZE):
                 if flow := conntrack.decode(view, 0):
                     state, timeout = conntrack.decode_state(view, 0, len(view), flow.protocol)

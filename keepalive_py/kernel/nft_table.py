@@ -147,11 +147,8 @@ class NamedTable(NfTables):
             raise self._unsupported[1].with_traceback(None)
         if not wanted.chains or (generation := self.generation()) == self._compared:
             return False
-        found, old = self.listing(), replace(wanted, elements={})
-        is_whole = found.has(old) and found.chains.keys() == wanted.chains.keys() and not found.is_loaded
-        if is_whole and (not wanted.flowtables or self._flowtables() == wanted.flowtables):
-            old.elements, messages = found.sets, []
-        else:
+        old, messages = self.reusable(self.listing(), wanted), []
+        if old is None:
             old, messages = Objects(), self.replacement()
         messages += self.codec.changes(old, wanted)
         try:
@@ -161,6 +158,17 @@ class NamedTable(NfTables):
             raise
         self._compared = generation + bool(messages)
         return bool(messages)
+
+    def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
+        """Return what the table has, or None if it must be replaced."""
+        is_whole = found.has(replace(wanted, elements={})) and found.chains.keys() == wanted.chains.keys()
+        if (
+            is_whole
+            and not found.is_loaded
+            and (not wanted.flowtables or self._flowtables() == wanted.flowtables)
+        ):
+            return replace(wanted, elements=found.sets)
+        return None
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
         """Sets whose names begin with one of `without_elements` are returned as empty."""

@@ -19,7 +19,7 @@ from keepalive_py.observer.probe import Prober
 from keepalive_py.observer.source import Source
 from keepalive_py.observer.targets import Members, Target
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import keeper, log
 from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.tasks import cancel_and_wait
 
@@ -70,7 +70,7 @@ class Watch:
     async def poll(self) -> None:
         waiting = await self._source.waiting()
         with self._round() as turn:
-            self._judge.on_poll(turn, waiting)
+            self._judge.on_poll(turn, {} if keeper.current().is_overloaded() else waiting)
 
     def find_stuck(self) -> list[tuple[ServiceState, ServerState, Reason]]:
         """Return the servers that fail and still get clients."""

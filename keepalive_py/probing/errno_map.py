@@ -15,6 +15,7 @@ from typing import Final
 
 from keepalive_py.checkers.operations import ProbeFailed
 from keepalive_py.health.verdict import Reason
+from keepalive_py.system import keeper
 from keepalive_py.system.atomic_write import read_setting
 
 PEER_ERRORS: Final = {
@@ -45,7 +46,7 @@ LOCAL_ERRORS: Final = {
 }
 CONNTRACK_DIRECTORY: Final = "/proc/sys/net/netfilter"
 READING_AGE: Final = 0.1  # s for which one reading serves all timeouts
-CONNTRACK_FULL: Final = "no connection in time, and conntrack is full: raise net.netfilter.nf_conntrack_max"
+CONNTRACK_FULL: Final = "no connection in time, and conntrack is full, or the ports of a local address"
 
 
 class LocalProbeError(Exception):
@@ -71,8 +72,9 @@ def classify_errno(number: int, step: str) -> ProbeFailed | LocalProbeError:
 
 
 def is_conntrack_full(directory: str = CONNTRACK_DIRECTORY) -> bool:
-    """Return False also where connections are not tracked or the limit cannot be read."""
-    return _is_full(directory, time.monotonic() // READING_AGE)
+    """Return False also where connections are not tracked or the limit cannot be read. Return True
+    while the daemon knows that it drops connections for lack of entries or ports."""
+    return _is_full(directory, time.monotonic() // READING_AGE) or keeper.current().is_overloaded()
 
 
 @lru_cache(maxsize=1)

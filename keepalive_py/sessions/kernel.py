@@ -6,9 +6,10 @@ They read the tables of the thread's network namespace.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from pathlib import Path
 
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -127,12 +128,25 @@ def copy_time() -> int:
         return 0
 
 
-def tracked(family: Family) -> Iterator[Session]:
+def tracked(family: Family | None = None) -> Iterator[Session]:
     """Yield the tracked connections with a translated destination, of all programs, without copies of other
     nodes' connections. Nothing without conntrack."""
+    return _decode_sessions(entries(family))
+
+
+def sample(size: int) -> tuple[list[Session], float]:
+    """Return what `tracked` finds among so many entries, and for how many connections each stands. The kernel
+    lists entries in the order of their hash, so the first ones are a fair sample."""
+    with contextlib.closing(entries()) as views:
+        found = list(_decode_sessions(itertools.islice(views, size)))
+        is_whole = next(views, None) is None
+    return found, 1.0 if is_whole else max(1.0, conntrack_entries()[0] / size)
+
+
+def _decode_sessions(views: Iterable[memoryview]) -> Iterator[Session]:
     longest_copy = copy_time()
     share = {b"": b""}.setdefault  # one object for each address: most are in many sessions
-    for view in entries(family):
+    for view in views:
         flow = conntrack.decode(view, 0)
         if flow is None:
             continue
@@ -155,7 +169,7 @@ def is_copy(view: memoryview, state: str, timeout: int, longest_copy: int) -> bo
 
 def entries(
     family: Family | None = None, *, only_translated: bool = False, only_unanswered: bool = False
-) -> Iterator[memoryview]:
+) -> Generator[memoryview, None, None]:
     """Yield the attributes of each tracked connection, of one family or all. A view is valid until the next.
 
     The codec is our own because pyroute2 takes 50 s for 20,000 sessions, and this 0.25 s.

@@ -18,9 +18,10 @@ from keepalive_py.net import Address, Protocol
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.sessions.proc import Services
 
-AVAILABLE_PORTS: Final = 65536 - 1024
+FIRST_PORT: Final = 1024
+AVAILABLE_PORTS: Final = 65536 - FIRST_PORT
+CLOSED_TIME, USUAL_TIME_WAIT = 5, 120  # s
 PORTS_WARNING_RATIO: Final = 0.8  # of the ports for one real server
-PORTS_OK_RATIO: Final = 0.7  # a warning ends below it
 CONNTRACK_WARNING_RATIO: Final = 0.9  # of the entries that conntrack may have
 # Columns of /proc/net/stat/nf_conntrack. insert_failed, drop and early_drop count connections that failed for
 # lack of a port or of an entry, the others repeated searches.
@@ -42,6 +43,12 @@ class AddressUsage:
     def ports_used_ratio(self) -> float:
         """The ports in use for the busiest real server, 0 to 1."""
         return self.busiest_sessions / self.ports
+
+
+def closed_time(time_wait: int) -> int:
+    """Return the seconds for which a closed connection keeps its entry, given the host's setting. A setting
+    above the kernel's default was chosen on purpose, and holds."""
+    return time_wait if time_wait > USUAL_TIME_WAIT else min(time_wait, CLOSED_TIME)
 
 
 def may_be_crowded(services: Services, ports: int = AVAILABLE_PORTS) -> bool:

@@ -12,11 +12,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Final
 
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, Severity
 
 __all__ = ["Keeper", "current"]
 
 ERROR_TIME: Final = 120.0  # s for which an exception is a problem; one that recurs is logged more often
+NO_ROOM: Final = ("conntrack_full", "local_address_full")
 
 
 class Keeper:
@@ -46,6 +47,10 @@ class Keeper:
 
     def held(self) -> list[Problem]:
         return [problem for problems in list(self._held.values()) for problem in problems]
+
+    def is_overloaded(self) -> bool:
+        """Return whether this node drops new connections for lack of room, so that silence proves nothing."""
+        return any(each.kind in NO_ROOM and each.severity is Severity.CRITICAL for each in self.held())
 
     def problems(self) -> list[Problem]:
         """Return those that are held, and the recent exceptions."""

@@ -6,6 +6,7 @@ from functools import cached_property
 
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, extract_server_ends
+from keepalive_py.sessions.port_usage import closed_time
 from keepalive_py.sessions.replication import holdings, rules
 from keepalive_py.sessions.replication.holdings import CLOSED_STATES, UNKNOWN, Timeouts
 from keepalive_py.sessions.replication.messages import decode_ends, decode_records
@@ -88,12 +89,14 @@ class Conntrack:
             entry.state = TIME_WAIT if len(entry.fins) == 2 else FIN_WAIT
         elif flag == "RST":
             entry.state = CLOSE
-            if not is_answer:
-                self._noted_resets[entry.ends[1]] = self.now()
         if flag and (is_answer or flag == "RST"):
             (self._events.closed if is_answer else self._events.abandoned).append(entry.ends[1])
             entry.reports_expiry = False
-        entry.expires_at, entry.is_copy = now() + TIMEOUTS.tcp[entry.state], False
+            self._noted_resets[entry.ends[1]] = self.now()
+        seconds = TIMEOUTS.tcp[entry.state]
+        if entry.state == TIME_WAIT and not entry.is_copy:
+            seconds = closed_time(seconds)
+        entry.expires_at, entry.is_copy = now() + seconds, False
         return entry.translation
 
     def lookup(self, ends):
@@ -145,7 +148,9 @@ class Conntrack:
         return resets
 
     def read_noted(self, sets):
-        noted = self._noted_resets if sets is rules.RESETS else self._noted_syns
+        noted = (
+            self._noted_resets if sets is rules.RESETS else self._noted_syns if sets is rules.REOPENED else {}
+        )
         return [(ends, at) for ends, at in noted.items() if at > self.now() - rules.RESET_TIME]
 
     async def read_all(self):

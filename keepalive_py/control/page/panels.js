@@ -15,7 +15,7 @@ const tiles = {};
 export function makeTiles() {
   for (const [name, title] of Object.entries({
     services: "Services with quorum", servers: "Real servers up", connections: "New connections",
-    vips: "Addresses announced", vrrp: "VRRP master", uplinks: "Uplinks up", table: "Kernel table",
+    vips: "Addresses announced", vrrp: "VRRP master", uplinks: "Uplinks up", table: "Kernel table", capacity: "Capacity used",
   })) {
     const value = h("span"), small = h("small"), note = h("div", { class: "note" });
     const tile = h("div", { class: "tile" }, h("h3", {}, title), h("div", { class: "value" }, value, small), note);
@@ -59,6 +59,15 @@ export function showTiles() {
   showAnnounced(announcer);
   showRouters(store.vrrp);
   showTable(summary.table, summary.problems || []);
+  showCapacity(summary.capacity?.resources[0], summary.problems || []);
+}
+
+function showCapacity(tightest, problems) {
+  tiles.capacity.tile.hidden = !tightest;
+  if (!tightest) return;
+  const severities = problems.filter(({ kind }) => kind === "conntrack_full" || kind === "local_address_full").map((each) => each.severity);
+  const state = severities.includes("critical") ? "bad" : severities.length ? "warn" : "";
+  tile("capacity", `${Math.round(100 * tightest.used_ratio)} %`, `of ${short(tightest.limit)}`, tightest.where ? `ports of ${tightest.where}` : "connection tracking", state);
 }
 
 function showAnnounced(announcer) {

@@ -25,6 +25,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.requests import OverrideRequests
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import vs_name
@@ -120,7 +121,7 @@ class SnmpComponent(Component):
     async def _read_check(self) -> list[Column]:
         context = self._context
         with contextlib.suppress(KeepaliveError, OSError):  # then the counters are left out
-            context = replace(context, counters=await context.balancer.writer.dataplane.counters())
+            context = replace(context, counters=await estimate_counters(context.balancer.writer.dataplane))
         return await check_columns(context, Setter(lambda _: range(MAX_WEIGHT + 1), self._set_weight))
 
     async def _read_state(self) -> State:

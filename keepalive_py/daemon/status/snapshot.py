@@ -23,6 +23,7 @@ from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.context import SnapshotContext as SnapshotContext
 from keepalive_py.dataplane.access.component import AccessLists
+from keepalive_py.dataplane.capacity.component import Capacity
 from keepalive_py.dataplane.drift import MAX_SHOWN
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses
 from keepalive_py.dataplane.interface import Counters, StepError
@@ -79,7 +80,9 @@ def sections(context: SnapshotContext) -> Json:
         "local_addresses": {
             "groups": {name: [str(span) for span in group.addresses] for name, group in groups},
             **status[LocalAddresses.name],
+            **context.components.get(Capacity).port_usage(),
         },
+        "capacity": status[Capacity.name] or None,
         "session_replication": status[SessionReplicator.name] or None,
         "cluster": status[ClusterComponent.name] or None,
         "overrides": status[context.balancer.overrides.name],

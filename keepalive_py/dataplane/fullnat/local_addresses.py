@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane.fullnat.port_usage import PortUsageMonitor
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
@@ -71,7 +70,6 @@ class LocalAddresses(Component):
         self.ownership = Ownership(directory, FILE)
         self.in_use = in_use
         self.task: LocalAddressTask | None = None
-        self.port_usage = PortUsageMonitor(self.active)
         self._logged = LogOnce()
         self.condition = Condition()
 
@@ -89,12 +87,10 @@ class LocalAddresses(Component):
             await self.task.place()
 
     async def configure(self, config: Config) -> None:
-        self.port_usage.configure(config)
         if self.task is not None:
             self.task.schedule_removal()
 
     async def close(self, *, keep_table: bool) -> None:
-        self.port_usage.close()
         if self.task is None:
             return
         with self.log_errors():
@@ -106,25 +102,13 @@ class LocalAddresses(Component):
         self.task = None
 
     def status(self) -> dict[str, Any]:
-        """Return the addresses, those that are removed when their sessions have ended, and the port usage."""
+        """Return the addresses, and those that are removed when their sessions have ended."""
         task = self.task
         bound, leaving = (task.configured, task.leaving) if task is not None else ({}, {})
         return {
             "bound": {str(address): name for address, name in bound.items()},
             "leaving": {str(address): name for address, name in leaving.items()},
-            **self.port_usage.status(),
         }
-
-    def problems(self) -> Iterator[Problem]:
-        for each in self.port_usage.status()["full"]:
-            evidence = f"it uses {each['ports_used_ratio']:.0%} of its ports to {each['busiest']}"
-            where, remedy = f"local address {each['address']}", "add addresses to its local_address_group"
-            yield Problem("local_address_full", "nearly used up", where, evidence, remedy)
-        usage = self.port_usage.usage
-        if usage.is_full:
-            evidence = f"{usage.entries} of at most {usage.limit} entries"
-            remedy = f"sysctl -w net.netfilter.nf_conntrack_max={2 * usage.limit}"
-            yield Problem("conntrack_full", "the conntrack table is nearly full", "", evidence, remedy)
 
     def warn_once(self, text: str) -> None:
         """Log a warning once per configuration."""

@@ -81,6 +81,10 @@ class SnatDataplane(Layer):
         """Return whether `inner` has FULLNAT itself."""
         return False
 
+    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
+        """Like `counters`, for displays: the open connections of a large table may come from a sample."""
+        return await self.counters()
+
     def watch(self, changed: Callable[[], None]) -> None:
         """Call `changed` when another program changes our nf_tables rules. Without them the kernel may stop
         translating even established connections."""
@@ -258,7 +262,7 @@ class FullnatSnatDataplane(SnatDataplane):
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
         super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
         self._older_flows = OlderFlows(namespace)
-        self._counts = ConnectionCounts()
+        self._counts, self._estimates = ConnectionCounts(), ConnectionCounts(is_exact=False)
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         added = {step.key for step in steps if isinstance(step, AddDestination)} - self._fullnat_services
@@ -270,13 +274,17 @@ class FullnatSnatDataplane(SnatDataplane):
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         counters = await super().counters(servers=servers)
-        if (
-            not servers
-            or self.in_kernel
-            or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace)
-        ):
+        return await self._recount(counters, self._counts) if servers else counters
+
+    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
+        return await self._recount(await super().counters(), self._estimates)
+
+    async def _recount(
+        self, counters: dict[ServiceKey, ServiceCounters], counts: ConnectionCounts
+    ) -> dict[ServiceKey, ServiceCounters]:
+        if self.in_kernel or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace):
             return counters
-        recount = partial(recounted, counters, await self._ipvs.read(), self._counts)
+        recount = partial(recounted, counters, await self._ipvs.read(), counts)
         return await asyncio.to_thread(run_in, self._namespace, recount)
 
     async def close(self) -> None:

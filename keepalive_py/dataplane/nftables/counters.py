@@ -27,10 +27,10 @@ class Statistics:
     def __init__(self) -> None:
         self._earlier: tuple[float, Totals] | None = None
         self._rates: Totals = {}
-        self._connections = ConnectionCounts()
+        self._exact, self._estimated = ConnectionCounts(), ConnectionCounts(is_exact=False)
 
     def read(
-        self, kernel: NamedTable, placed: list[PlacedService], *, servers: bool
+        self, kernel: NamedTable, placed: list[PlacedService], *, servers: bool, is_exact: bool = True
     ) -> dict[ServiceKey, ServiceCounters]:
         table = {each.entry.service.key: each.entry for each in placed}
         totals = _read_totals(kernel, table)
@@ -41,8 +41,9 @@ class Statistics:
                 key: ServiceCounters(Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS)), {})
                 for key, name in names.items()
             }
-        self._connections.update(table)
-        return {each.entry.service.key: self._of_service(kernel, each, totals) for each in placed}
+        counts = self._exact if is_exact else self._estimated
+        counts.update(table)
+        return {each.entry.service.key: self._of_service(kernel, each, totals, counts) for each in placed}
 
     def _update_rates(self, totals: Totals) -> None:
         now = time.monotonic()
@@ -57,7 +58,9 @@ class Statistics:
                 for name, values in totals.items()
             }
 
-    def _of_service(self, kernel: NamedTable, placed: PlacedService, totals: Totals) -> ServiceCounters:
+    def _of_service(
+        self, kernel: NamedTable, placed: PlacedService, totals: Totals, counts: ConnectionCounts
+    ) -> ServiceCounters:
         service = placed.entry.service
         key, kind = service.key, kind_of(service.key)
         clients = Counter(
@@ -74,7 +77,7 @@ class Statistics:
         destinations = {}
         for endpoint in placed.entry.destinations:
             target = services.target_of(key, endpoint)
-            active, inactive = self._connections.of((key, endpoint))
+            active, inactive = counts.of((key, endpoint))
             server = target if kind.with_port else endpoint.address.packed
             destinations[endpoint] = counters(server, active, inactive, clients[target])
         return ServiceCounters(counters(b""), destinations)

@@ -55,6 +55,9 @@ class NftablesDataplane(SnatDataplane):
         self._nat = DestinationNat(namespace)
         super().__init__(self._nat, FullnatSysctls(namespace, with_ipvs=False), namespace)
 
+    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
+        return await self._nat.counters(is_exact=False)
+
     def before_each_change(self, prepare: Callable[[], bool]) -> None:
         """See `NfTables.prepare`. It is called in a thread."""
         self._nat.table.prepare = prepare
@@ -193,12 +196,14 @@ class DestinationNat:
             with self._table_lock:
                 self.table.prune_counters()
 
-    async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+    async def counters(
+        self, *, servers: bool = True, is_exact: bool = True
+    ) -> dict[ServiceKey, ServiceCounters]:
         placed = await self._with_table(lambda table: list(table.contents.services.values()))
 
         def read() -> dict[ServiceKey, ServiceCounters]:
             with self._statistics_lock, contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
-                return self._statistics.read(kernel, placed, servers=servers)
+                return self._statistics.read(kernel, placed, servers=servers, is_exact=is_exact)
 
         return await self._in_namespace(read) if placed else {}
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts, VirtualServer
+from keepalive_py.dataplane.fullnat import local_ports
 from keepalive_py.dataplane.session_rules import (
     flush_guard,
     shared_servers,
@@ -16,14 +17,22 @@ from keepalive_py.dataplane.session_rules import (
     unknown_packets,
 )
 from keepalive_py.kernel.codecs.nft_frame import has_port
-from keepalive_py.kernel.codecs.nft_objects import Objects
-from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, SHARED, STRAY, SYN_PROXY, TIMEOUTS
+from keepalive_py.kernel.codecs.nft_objects import Objects, Timeouts
+from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, LOCAL_PORTS, SHARED, STRAY, SYN_PROXY, TIMEOUTS
 from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 
 UDP_TIMEOUT: Final = 300  # s, the default of IPVS
+
+
+def policies(
+    config: Config, ipvs: LvsTimeouts | None, tcp_settings: dict[int, int]
+) -> tuple[Timeouts, Timeouts]:
+    """Return the timeouts of TCP and UDP. Without IPVS, `lvs_timeouts` changes the settings of TCP."""
+    udp = (ipvs or config.global_defs.lvs_timeouts or LvsTimeouts()).udp or UDP_TIMEOUT
+    return timeouts.for_tcp(ipvs, tcp_settings), timeouts.for_udp(udp)
 
 
 class Needs:
@@ -41,8 +50,8 @@ class Needs:
         self.persistent: dict[ServiceKey, int] = {}
         self._by_ipvs_nat: list[ServiceKey] = []
         self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
-        self._pooled: list[ServiceKey] = []  # with local addresses of their family
-        self._groups: dict[str | None, set[Family]] = {}
+        self._pooled: dict[ServiceKey, tuple[Address, ...]] = {}  # with local addresses of their family
+        self._groups: dict[str | None, dict[Family, tuple[Address, ...]]] = {}
         services = [
             (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
         ]
@@ -64,12 +73,16 @@ class Needs:
             self._by_ipvs_nat += (key for key in keys if key.protocol in (Protocol.TCP, None))
         if is_fullnat and vs.local_address_group not in self._groups:
             local = local_addresses(vs, self._config)
-            self._groups[vs.local_address_group] = set(map(family_of, local))
+            self._groups[vs.local_address_group] = {
+                family: tuple(sorted((each for each in local if family_of(each) is family), key=int))
+                for family in set(map(family_of, local))
+            }
             self.routed.update(each for each, link in local.items() if not link)
             self.local.update(local)
-        self._pooled += (
-            key for key in keys if is_fullnat and key.family in self._groups[vs.local_address_group]
-        )
+        for key in keys if is_fullnat else ():
+            pool = self._groups[vs.local_address_group].get(key.family)
+            if pool and (earlier := self._pooled.setdefault(key, pool)) is not pool:  # it is defined twice
+                self._pooled[key] = tuple(sorted({*earlier, *pool}, key=int))
         if not self._in_ipvs and not is_fullnat and (vs.protocol is Protocol.TCP or vs.only_marks):
             self.nat_servers.update(server.endpoint for server in vs.real_servers)
         for key in keys if vs.persistence_timeout else ():
@@ -93,11 +106,13 @@ class Needs:
         if not self.translated:
             return {}
         settings = self._config.global_defs
-        if self._in_ipvs:
-            policies = [timeouts.for_udp(ipvs.udp), timeouts.for_tcp(ipvs, tcp_settings)]
-        else:  # `lvs_timeouts` changes the settings of TCP
-            policies = [timeouts.for_udp((settings.lvs_timeouts or LvsTimeouts()).udp or UDP_TIMEOUT)]
-        tables = {TIMEOUTS: timeouts.table(self.translated, policies, self.direct)}
+        tcp, udp = policies(self._config, ipvs if self._in_ipvs else None, tcp_settings)
+        tables = {TIMEOUTS: timeouts.table(self.translated, (udp, tcp), self.direct, in_ipvs=self._in_ipvs)}
+        seconds = dict(tcp.seconds)
+        closing = max(seconds[state] for state in timeouts.CLOSING)
+        idle = ipvs.tcp if self._in_ipvs else seconds[timeouts.ESTABLISHED]
+        is_told_apart = closing < seconds[timeouts.ESTABLISHED]
+        tables[LOCAL_PORTS] = local_ports.table(self._pooled, idle, closing if is_told_apart else 0)
         # conntrack sees one direction of DR and TUN, and finds good segments invalid.
         tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
         tracked = [key for key in tracked if key not in self._mixed]

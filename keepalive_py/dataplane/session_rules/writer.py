@@ -9,9 +9,10 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, LvsTimeouts
+from keepalive_py.dataplane.fullnat.port_table import PortTable
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.session_rules import syn_proxy
-from keepalive_py.dataplane.session_rules.timeouts import TCP_SETTINGS
+from keepalive_py.dataplane.session_rules.timeouts import TCP_DEFAULTS, TCP_SETTINGS
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError, KernelError
@@ -19,11 +20,12 @@ from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
-from keepalive_py.kernel.nft_table import UNSUPPORTED, has_table
+from keepalive_py.kernel.nft_table import UNSUPPORTED, NamedTable, has_table
 from keepalive_py.kernel_resources import (
     FLOW_TABLE,
     FLUSH_GUARD,
     LOCAL,
+    LOCAL_PORTS,
     SHARED,
     STRAY,
     SYN_PROXY,
@@ -43,9 +45,11 @@ NOTHING: Final = Objects()
 PURPOSES: Final = {
     SHARED: ("connections to a real server of several services can hang", "Linux 5.10"),
     TIMEOUTS: (
-        "idle UDP sessions end early, and a stateful firewall drops DR and TUN",
+        "closed connections keep their entries, idle UDP sessions end early, and a stateful firewall drops DR"
+        " and TUN",
         "CONFIG_NF_CONNTRACK_TIMEOUT",
     ),
+    LOCAL_PORTS: ("local ports return early, which delays some clients", "Linux 5.4"),
     STRAY: ("a segment beyond the window can end its connection", "CONFIG_NFT_CT"),
     FLUSH_GUARD: (
         "`nft flush ruleset` resets connections",
@@ -70,7 +74,16 @@ class RuleWriter:
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
         names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
-        self._tables = {name: KeptTable(keeper, name, owner, every=CHECK_INTERVAL) for name in names}
+        self._tables = {
+            name: KeptTable(
+                keeper,
+                name,
+                owner,
+                every=CHECK_INTERVAL,
+                kind=PortTable if name == LOCAL_PORTS else NamedTable,
+            )
+            for name in names
+        }
 
     async def update(self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts) -> list[Problem]:
         """Write what differs, and return the problems. `timeouts` are those of the dataplane."""
@@ -102,7 +115,7 @@ class RuleWriter:
         if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
             needs = await self._in_namespace(lambda: Needs(config, marks, in_ipvs=self._in_ipvs))
             self._needs = config, marks, needs
-        needs, tcp = self._needs[2], await self._in_namespace(_read_tcp_settings)
+        needs, tcp = self._needs[2], await self._in_namespace(read_tcp_settings)
 
         def build() -> dict[str, Objects]:
             wanted = needs.tables(timeouts, tcp)
@@ -143,9 +156,9 @@ class RuleWriter:
         }
 
 
-def _read_tcp_settings() -> dict[int, int]:
+def read_tcp_settings() -> dict[int, int]:
     return {
-        state: int(read_sysctl(f"net/netfilter/nf_conntrack_tcp_timeout_{name}") or 0)
+        state: int(read_sysctl(f"net/netfilter/nf_conntrack_tcp_timeout_{name}") or TCP_DEFAULTS[state])
         for state, name in TCP_SETTINGS.items()
     }
 

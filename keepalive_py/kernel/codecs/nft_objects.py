@@ -33,7 +33,7 @@ MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
 SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
 # The numbers of nft(8) for a kind of expression, and its arguments: of `payload` the header and its field.
-CONCATENATION: Final = 13
+VERDICT, CONCATENATION = 1, 13
 TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
     SLOT: (23, 0, 2, 0), rule.SEQUENCE: (7, 8, 3), rule.SOURCE_PORT: (7, 11, 1),
     rule.DESTINATION_PORT: (7, 11, 2), rule.SOURCE[Family.INET]: (7, 12, 11),
@@ -255,9 +255,9 @@ def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -
 
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Encode an element without its key, whose length is a multiple of four like that of the value."""
+    """Encode an element without its key, whose length is a multiple of four."""
     value, comment = content
-    if isinstance(value, bytes) and any(value) and not comment:  # all values of one length have one frame
+    if isinstance(value, bytes) and any(value) and not comment and not len(value) % 4:  # these share a frame
         head, tail = _around_key(length, (bytes(len(value)), ""))
         return head, tail[: -len(value)] + value
     more: dict[str, Value] = {"userdata": _comment(comment)} if comment else {}
@@ -294,10 +294,12 @@ def _encode_set(definition: Set) -> bytes:
     if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:  # nft(8) has no name for that type
         user_data += _user_data(KEY_TYPEOF, _typeof(key))
         user_data += _user_data(VALUE_TYPEOF, _typeof(value)) if value else b""
+        user_data += _user_data(VALUE_TYPEOF, _user_data(0, VERDICT), _user_data(1)) if has_verdicts else b""
     return nft.SET(
         flags=flags | (SET_MAP if value or has_verdicts else 0), key_type=_type_of(key),
         key_len=length_of(key), id=1, data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
-        data_len=length_of(value) or None, desc=description or None,
+        data_len=value[0].length if len(value) == 1 else length_of(value) or None,
+        desc=description or None,
         gc_interval=round(sweep_interval * 1000) or None,
         userdata=user_data or None, expr=nft.EXPRESSION(name="counter") if has_counters else None,
     )  # fmt: skip

@@ -72,6 +72,7 @@ OBJECT, TIMEOUTS = Layout("table name type data"), Layout("l3proto l4proto data"
 FLOWTABLE: Final = Layout("table name hook")  # its `device` is a list
 EXPRESSIONS: Final = {
     "bitwise": Layout("sreg dreg len mask xor op"),
+    "byteorder": Layout("sreg dreg op len size"),
     "cmp": Layout("sreg op data"),
     "counter": Layout("bytes packets"),
     "notrack": Layout(""),

@@ -22,8 +22,10 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends, extract_server_ends
 from keepalive_py.net import Protocol
+from keepalive_py.sessions.port_usage import closed_time
 
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
+TIME_WAIT: Final = TCP_STATES.index("TIME_WAIT")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
 OPENING_STATES: Final = frozenset(map(TCP_STATES.index, ("SYN_SENT", "SYN_RECV")))
 HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_WAIT")))
@@ -93,6 +95,8 @@ class Timeouts:
         full = self.tcp.get(record[-1], 0)
         if record[-1] == ESTABLISHED and left <= self.unacknowledged < full:
             full = self.unacknowledged
+        elif record[-1] == TIME_WAIT and left <= closed_time(full):  # as our rules set it
+            full = closed_time(full)
         return full - left if left <= full else math.inf
 
 

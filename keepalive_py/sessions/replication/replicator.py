@@ -45,7 +45,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
 from keepalive_py.sessions.replication.pending import LINGER_TIME, Events, PendingChanges
 from keepalive_py.sessions.replication.resets import send_resets
-from keepalive_py.sessions.replication.rules import FORGET_TIME, REOPENED, RESETS
+from keepalive_py.sessions.replication.rules import ENDED, FORGET_TIME, HEARTBEAT_TIME, REOPENED, RESETS
 from keepalive_py.sessions.replication.sender import Sender
 from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
@@ -83,7 +83,9 @@ class Replicator:
         self._journal.note_gap(self._read_at)
         for ends, at in table.read_noted(REOPENED):
             self._keeper.reopen([ends], at)
-        for ends, at in table.read_noted(RESETS):
+        reported = list(table.read_noted(ENDED))  # the last of them have reached no replicator
+        since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
+        for ends, at in (*(each for each in reported if each[1] > since), *table.read_noted(RESETS)):
             self._journal.note([ends], End.after(at, at))
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
         self._compare = asyncio.Event()

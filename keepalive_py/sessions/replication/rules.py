@@ -6,7 +6,8 @@
   before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
   taken where they have the server's ends. The RST is also noted in a set, for a replicator that starts later:
   an entry that sees one direction doubts it, and stays established. While no replicator runs, so is the
-  server's packet, since its entry can expire or yield to the next use of the port.
+  server's packet, since its entry expires within seconds. Otherwise another set has it, for a replicator
+  that has just died.
 - A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
   The SYN is reported and noted too, and dropped if the entry has another node's local address: no node would
   see the whole handshake and copy the connection. We delete that entry, and the next SYN makes a new one.
@@ -44,7 +45,7 @@ WAIT_TIME: Final = 5  # s
 FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
 HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
 AWAY_TIME: Final = 600  # s after which it is not waited for any longer
-RESET_TIME: Final = 120  # s for which an end or a SYN is noted; an entry shows a FIN as long
+RESET_TIME: Final = 120  # s for which an end or a SYN is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
 DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
@@ -55,6 +56,7 @@ HOOKS: Final = {
     "prerouting": Hooks.UNKNOWN_HELD,
 }
 RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
+ENDED: Final = {family: f"ended{DIGIT[family]}" for family in Family}  # likewise
 REOPENED: Final = {family: f"reopened{DIGIT[family]}" for family in Family}  # likewise
 ASKED: Final = {family: f"asked{DIGIT[family]}" for family in Family}  # sets of segments
 TCP: Final = rule.of_protocol(Protocol.TCP)
@@ -101,8 +103,12 @@ def table(settings: Settings) -> Objects:
         "unknown_reset": [],
         "note_reset": [_add_notes(built, family, name) for family, name in RESETS.items()],
         "note_end": [
-            rule.load(FAMILY) + rule.is_in("running") + ACCEPT,
+            rule.load(FAMILY) + rule.is_in("running") + rule.jump("note_reported"),
             *(_add_notes(built, family, name, is_reply=True) for family, name in RESETS.items()),
+        ],
+        "note_reported": [
+            *(_add_notes(built, family, name, is_reply=True) for family, name in ENDED.items()),
+            ACCEPT,
         ],
         # No packet gets here. The kernel gives entries room for labels only while a rule sets one.
         "labels": [rule.store(rule.LABELS, bytes(15) + b"\x80")],

@@ -27,7 +27,7 @@ EXCEPTIONS = {
 # Lines that would change the test's host, that the exceptions name, or that contradict others.
 LEFT_OUT = re.compile(
     r"^(net_namespace\w*|instance|\w+_affinity|\w+_rt_priority|\w+_no_swap|\w+_auto_priority\w*|vrf|use_ipvlan"
-    r"|use_vmac|expected_sessions|lvs_sync_daemon|lvs_timeouts|nftables_ipvs|require_module|dpvs|flowtable|toa"
+    r"|use_vmac|expected_sessions|conntrack_memory|lvs_sync_daemon|lvs_timeouts|nftables_ipvs|require_module|dpvs|flowtable|toa"
     r"|vip_bind_dev|no_accept|webhook remote|endpoint https://etcd)\b"
 )
 # Blocks that cost a process. A case has them only if they name its thing.

@@ -37,6 +37,7 @@ WITHOUT_CASE = {
         for kind in REGISTRY
         if kind not in NO_TRACKERS
     },
+    "global_defs/conntrack_memory": "the size of connection tracking belongs to the whole kernel",
     "global_defs/expected_sessions": "the size of connection tracking belongs to the whole kernel",
     **{
         f"virtual_server/real_server/{kind}_CHECK": "each reload starts their workers anew; see tests/checks"

@@ -1,8 +1,7 @@
-"""The local addresses of FULLNAT: added, kept while in use, with warnings when they run out of ports."""
+"""The local addresses of FULLNAT: added, and kept while in use."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from pathlib import Path
@@ -13,11 +12,9 @@ from daemon_rig import config_of
 from until import until
 
 from keepalive_py.dataplane.fullnat import local_addresses as room
-from keepalive_py.dataplane.fullnat import port_usage
 from keepalive_py.dataplane.fullnat.local_addresses import LocalAddresses, configured_addresses
-from keepalive_py.dataplane.fullnat.port_usage import ConntrackUsage, PortUsageMonitor
 from keepalive_py.net import Address
-from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, AddressUsage, may_be_crowded
+from keepalive_py.sessions.port_usage import may_be_crowded
 from keepalive_py.sessions.proc import Services
 from keepalive_py.system import log
 from keepalive_py.testing import MemoryNetwork
@@ -130,59 +127,9 @@ async def test_foreign_addresses_are_used_and_kept(kernel: Kernel, tmp_path: Pat
     assert kernel.bound() == {ONE}
 
 
-def test_a_crowded_address_is_logged_once_until_it_has_ports_again(warned: list[str]) -> None:
-    watch = PortUsageMonitor(active=True)
-
-    def seen(share: float) -> ConntrackUsage:
-        many = int(share * AVAILABLE_PORTS)
-        return ConntrackUsage((AddressUsage(ONE, 1, many, "TCP 10.2.0.1:80", many),) if share >= 0.7 else ())
-
-    for share in (0.75, 0.85, 0.95, 0.75, 0.85, 0.5, 0.9):
-        watch.update(seen(share))
-
-    assert [line[:60] for line in warned] == [
-        "Local address 10.200.0.1 has 85% of its ports to TCP 10.2.0.",
-        "Local address 10.200.0.1 has 90% of its ports to TCP 10.2.0.",
-    ]
-    assert [each["address"] for each in watch.status()["full"]] == ["10.200.0.1"]
-
-
-def test_a_full_conntrack_is_logged(warned: list[str]) -> None:
-    watch = PortUsageMonitor(active=True)
-    for entries in (1000, 59_000, 60_000):
-        watch.update(ConntrackUsage((), entries, 65_536))
-    assert len(warned) == 1
-    assert "nf_conntrack_max" in warned[0]
-
-
-def test_dropped_connections_are_logged(warned: list[str]) -> None:
-    watch = PortUsageMonitor(active=True)
-    for dropped in (100, 100, 130, 130):
-        watch.update(ConntrackUsage(failures={"drop": dropped}))
-    assert [line.split(":")[0] for line in warned] == ["conntrack dropped 30 new connections in 30 s"]
-
-
 def test_sessions_are_only_read_when_a_server_has_very_many() -> None:
     services = Services()
     services.connections[b"\x0a\x02\x00\x01", 80] = 1000
     assert not may_be_crowded(services)
     services.connections[b"\x0a\x02\x00\x02", 80] = 60_000
     assert may_be_crowded(services)
-
-
-async def test_the_check_goes_on_after_an_internal_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    looks = asyncio.Queue[int]()
-
-    def look() -> ConntrackUsage:
-        loop.call_soon_threadsafe(looks.put_nowait, 1)
-        raise ValueError("a line of /proc that is none")
-
-    loop = asyncio.get_running_loop()
-    monkeypatch.setattr(port_usage, "CHECK_INTERVAL", 0.0)
-    before = log.internal_errors["local addresses' ports"]
-    task = loop.create_task(PortUsageMonitor(active=True, read_usage=look).run())
-    async with asyncio.timeout(30):
-        await looks.get()
-        await looks.get()
-    task.cancel()
-    assert log.internal_errors["local addresses' ports"] > before

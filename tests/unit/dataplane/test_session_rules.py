@@ -8,11 +8,11 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.model import LvsTimeouts
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataplane.session_rules import syn_proxy
+from keepalive_py.dataplane.session_rules import syn_proxy, timeouts
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_sizes import Sizes, find_problems, settings_for
 from keepalive_py.kernel import modules
-from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, SHARED, STRAY, SYN_PROXY, TIMEOUTS
+from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, LOCAL_PORTS, SHARED, STRAY, SYN_PROXY, TIMEOUTS
 from keepalive_py.plan.fwmarks import NO_MARKS
 
 A = {"weights": {"a": 1}}
@@ -25,7 +25,7 @@ def needs(*blocks, pools=POOLS, in_ipvs=True):
 
 
 def tables(*blocks, **options):
-    return set(needs(*blocks, **options).tables(LvsTimeouts(900, 120, 300), {3: 432_000}))
+    return set(needs(*blocks, **options).tables(LvsTimeouts(900, 120, 300), timeouts.TCP_DEFAULTS))
 
 
 @pytest.mark.parametrize(
@@ -53,10 +53,10 @@ def test_a_server_is_shared_if_two_ends_of_services_lead_to_one_of_its_ports(blo
 def test_only_what_is_used_has_a_table():
     assert tables(service(method="DR"), service(4, 81, method="NAT"), service(4, 82, method="NAT")) == set()
     pools = "local_address_group pool4 {\n 10.200.0.1 lo\n}\n"
-    assert tables(service(), pools=pools) == {TIMEOUTS, STRAY, FLUSH_GUARD}
+    assert tables(service(), pools=pools) == {TIMEOUTS, LOCAL_PORTS, STRAY, FLUSH_GUARD}
     both = (service(), service(4, 81, "syn_proxy"))
-    assert tables(*both) == {TIMEOUTS, LOCAL, SHARED, SYN_PROXY, STRAY, FLUSH_GUARD}
-    assert tables(*both, in_ipvs=False) == {LOCAL, SYN_PROXY, STRAY, FLUSH_GUARD}
+    assert tables(*both) == {TIMEOUTS, LOCAL_PORTS, LOCAL, SHARED, SYN_PROXY, STRAY, FLUSH_GUARD}
+    assert tables(*both, in_ipvs=False) == {TIMEOUTS, LOCAL_PORTS, LOCAL, SYN_PROXY, STRAY, FLUSH_GUARD}
     assert tables(service(method="NAT", protocol="UDP"), in_ipvs=False) == {TIMEOUTS, FLUSH_GUARD}
 
 

@@ -15,6 +15,7 @@ from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import kind_of
+from keepalive_py.kernel_resources import FULLNAT_TABLE
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
@@ -42,7 +43,7 @@ def body(message: bytes) -> bytes:
     return message[20:]
 
 
-CODEC = objects.TableCodec(nft.TABLE)
+CODEC = objects.TableCodec(FULLNAT_TABLE)
 MARKED = ServiceKey(Family.INET, fwmark=1)
 
 
@@ -130,11 +131,11 @@ def test_any_bytes_decode_or_are_refused_as_broken(raw: bytes) -> None:
 
 def test_news_of_our_table_are_known_by_its_name() -> None:
     """Every message about a table, and about what is in it, begins with the table's name."""
-    assert all(nft.is_ours(body(message), nft.TABLE) for message in table_with([IPv4Address(1)]))
+    assert all(nft.is_ours(body(message), FULLNAT_TABLE) for message in table_with([IPv4Address(1)]))
     assert not nft.is_ours(body(CODEC.creation()), "keepalive_xy")
-    assert not nft.is_ours(b"", nft.TABLE)
+    assert not nft.is_ours(b"", FULLNAT_TABLE)
 
 
 @given(st.binary(max_size=60))
 def test_any_bytes_may_be_news(raw: bytes) -> None:
-    nft.is_ours(raw, nft.TABLE)
+    nft.is_ours(raw, FULLNAT_TABLE)

@@ -398,6 +398,7 @@ def test_a_node_that_returns_learns_of_the_next_use_of_a_port_before_it_gets_cli
         owner, buddy, record = await open_one_connection(world)
         for ends in (*extract_ends([record]), *extract_server_ends([record])):
             assert owner.kernel.forward(ends, "FIN")
+        owner.kernel.all()[0].expires_at = now() + 40  # as with a privileged port
         await owner.stop()
         await asyncio.sleep(absence)
         buddy.kernel.open(RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, buddy.local, 2000, bytes(4), 80, 0)[:-1])

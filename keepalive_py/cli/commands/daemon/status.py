@@ -60,6 +60,8 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
         paint("red", f", {kept} kept although down") if kept else ""
     ) + (paint("yellow", f", {servers['suppressed']} damped") if servers["suppressed"] else "")  # fmt: skip
     yield f"table      {', '.join(table_state(status['table'], paint))}"
+    if capacity := status.get("capacity"):
+        yield f"capacity   {tightest_resource(capacity['resources'][0])}"
     if status["announcer"] is not None:
         yield f"announcer  {', '.join(announcer_state(status['announcer'], paint))}"
     if status["vrrp"]:
@@ -79,6 +81,11 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
     if status.get("session_replication"):
         yield f"sessions   {', '.join(replication_state(status['session_replication'], paint))}"
     yield from configuration_lines(status["configuration"], paint)
+
+
+def tightest_resource(row: Row) -> str:
+    what = f"the ports of {row['where']}" if row["where"] else "connection tracking"
+    return f"{row['used_ratio']:.0%} of {what} in use"
 
 
 def insertion_state(state: Row, paint: Colorizer) -> Iterator[str]:

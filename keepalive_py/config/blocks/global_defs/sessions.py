@@ -23,6 +23,14 @@ class SessionSettings:
         since="ours",
         doc="Most sessions that the node will have: connection tracking is enlarged for them. 0: no change.",
     )
+    conntrack_memory: int = keyword(
+        "conntrack_memory",
+        Integer(0, 75),
+        default=10,
+        unit="%",
+        since="ours",
+        doc="Share of the host's memory up to which connection tracking grows with its use. 0: never.",
+    )
     nftables_unowned: bool = keyword(
         "nftables_unowned",
         Flag(),
