@@ -52,7 +52,7 @@ class Trial:
         self.site = stack.enter_context(contextlib.closing(Topology(method=row["method"].removeprefix("F"))))
         client, node = self.site.client, self.site.node
         # A new address for each request, because a persistent client stays with its server.
-        sources = [f"10.1.0.{n}" if self.family == 4 else f"fd01::{n}" for n in range(100, 130)]
+        sources = [f"10.1.0.{n}" if self.family == 4 else f"fd01::{n}" for n in range(100, 220)]
         self.sources = itertools.cycle(sources)
         client.sysctl("net.ipv6.conf.eth0.accept_redirects", 0)
         client.ip(*(f"addr add {each} dev eth0" for each in sources))
@@ -137,6 +137,7 @@ class Trial:
             lambda: seen.add(self.ask()) or seen >= {"rs1", "rs2"},
             within=PATIENCE,
             what=lambda: f"both servers, and not only {seen}\n{self.daemon.tail()}",
+            every=0.5,  # so that the addresses last
         )
 
     def require_clean_status(self):
