@@ -1,10 +1,12 @@
 """The features, and rows in which each value of one meets each value of every other."""
 
 from functools import cache
+from itertools import cycle, product
 from string import Template
 
 import covertable
 
+from keepalive_py.config.keywords.clients import NOT_RELAYED
 from lab.deaths import LOCAL
 from lab.reloads.configurations import Case, compose
 from lab.topology import VIP
@@ -121,7 +123,19 @@ def array():
         for pair, _ in REFUSED
     ]
     rows = covertable.make({name: list(each) for name, each in FEATURES.items()}, constraints=constraints)
-    return [{name: row[name] for name in FEATURES} for row in rows]
+    rows = [{name: row[name] for name in FEATURES} for row in rows]
+    return rows + list(_relayed(rows))
+
+
+def _relayed(rows):
+    """A check takes another way only if method, keyword and user come together, which pairs do not ensure.
+    Yield a row for each kind of check that the relay has not carried."""
+    ways = cycle(product((4, 6), ("DR", "TUN")))
+    for kind, lines in CHECKS.items():
+        wanted = {"check": kind, "check_via_service": "on"} | ({"user": "nobody"} if "$user" in lines else {})
+        is_there = any(wanted.items() <= row.items() and row["method"] in ("DR", "TUN") for row in rows)
+        if NETWORK in lines and kind not in NOT_RELAYED and not is_there:
+            yield PLAIN | wanted | dict(zip(("family", "method"), next(ways), strict=True), dataplane="ipvs")
 
 
 def title(row):
