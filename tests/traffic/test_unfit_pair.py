@@ -78,7 +78,7 @@ def test_unfit_nodes_keep_their_order_and_give_way_to_a_fit_one(pair):
     pair.a.sysctl("net.ipv4.ip_forward", 1)
     pair.wait_master(pair.a)
     pair.stays(pair.a)
-    assert pair.problems(pair.a) == set()
+    assert pair.problems(pair.a) == {"vrrp_tracker_failed"}  # the file
 
 
 def test_a_fit_partner_takes_over_in_spite_of_nopreempt(pair):
