@@ -9,6 +9,7 @@ Needs CAP_SYS_ADMIN (for the namespace), CAP_NET_ADMIN (its loopback) and CAP_NE
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import itertools
 import secrets
@@ -80,10 +81,21 @@ def _listeners(layout: Layout) -> tuple[Listener, ...]:
 def _run_trials(combinations: Sequence[tuple[Layout, Listener]]) -> list[list[Trial]]:
     """Run in the namespace."""
     loopback_up()
+    if not _has_ipv6():  # then no client has it either
+        combinations = [each for each in combinations if each[1] is Listener.V4] or combinations
     return [
         [_run_trial(layout, listener, position) for position in OptionPosition]
         for layout, listener in combinations
     ]
+
+
+def _has_ipv6() -> bool:
+    try:
+        with closing(socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)) as sock:
+            sock.bind(("::1", 0))
+    except OSError as error:
+        return error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+    return True
 
 
 def loopback_up() -> None:

@@ -3,14 +3,19 @@
 import contextlib
 import os
 import signal
+from pathlib import Path
 
 import pytest
 from lab import other_hosts
 from lab.chain import Chain
 
 from keepalive_py.cli.takeover.programs import children
+from keepalive_py.client_address.verdict import Listener, Verdict, standing
+from keepalive_py.client_address.verify import verify
+from keepalive_py.kernel import namespaces
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.system.process import scheduler, set_scheduler
+from keepalive_py.wire.toa import Layouts
 
 CONFIG = """
 global_defs {\n script_user root\n }
@@ -49,3 +54,18 @@ def test_it_becomes_master_and_upgrades_by_the_signal_of_any_sender(host, number
             daemon._call_and_wait(lambda number=number: daemon.send(number), "Startup complete")
         assert "10.2.0.9" in chain.node.addresses("up")
         assert daemon.end(signal.SIGTERM) == 0
+
+
+def test_a_real_server_without_ipv6_is_judged_by_ipv4():
+    def without_ipv6(function):
+        def run():
+            Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text("1")
+            return function()
+
+        return namespaces.run_in_new(run)
+
+    layouts = {each.value.version: each.value for each in Layouts}
+    results = verify(layouts.values(), without_ipv6, loaded=False)
+    assert [each.listener for each in results] == [Listener.V4]
+    assert results[0].verdict is not Verdict.UNTRIED
+    assert standing(verify([layouts[6]], without_ipv6, loaded=True), loaded=True).name == "UNKNOWN"
