@@ -44,6 +44,12 @@ def test_a_node_that_only_runs_vrrp_does_not_import_the_assembly():
     assert [word for word in ("snmp", "dbus", "dataplane", "cluster", "aiohttp") if word in modules] == []
 
 
+def test_the_vrrp_process_is_forked_before_model_and_engine_are_imported():
+    code = "import sys, keepalive_py.cli.first_steps; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {"keepalive_py.config.model", "keepalive_py.probing"}.isdisjoint(modules)
+
+
 async def test_the_basic_parts_have_the_same_order_in_the_assembly(start):
     rig = await start(virtual_server("192.0.2.1"))
     basic = list(rig.runtime.basic.components())
