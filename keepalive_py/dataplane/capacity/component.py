@@ -15,7 +15,7 @@ from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.capacity import kernel
-from keepalive_py.dataplane.capacity.eviction import START_RATIO, TARGET_RATIO
+from keepalive_py.dataplane.capacity.eviction import START_RATIO, TARGET_RATIO, Timeouts
 from keepalive_py.dataplane.capacity.problems import Shortage
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
@@ -51,8 +51,10 @@ class Capacity(Component):
     def __init__(self, dataplane: Dataplane, forwarder: str) -> None:
         self._dataplane, self._forwarder = dataplane, forwarder
         self._condition, self._config = Condition(), Config()
+        self._is_new = True  # the configuration, since the timeouts were read
         self._local: set[bytes] = set()
         self._trend = Trend()
+        self._timeouts: Timeouts = {}
         self._shortages = [Shortage(CONNTRACK), Shortage(PORTS)]
         self._sampled_at, self._sampled_entries = -math.inf, 0
         self._sample_due = self._eviction_due = 0.0
@@ -64,7 +66,7 @@ class Capacity(Component):
             for vs in config.virtual_servers
             if vs.local_address_group and any(rs.forwarding is Forwarding.FNAT for rs in vs.real_servers)
         }
-        self._config, self._sampled_at = config, -math.inf
+        self._config, self._is_new, self._sampled_at = config, True, -math.inf
         self._local = {each.packed for vs in groups.values() for each in local_addresses(vs, config)}
         is_tracked = self._forwarder == NFTABLES or session_replication_of(config.extensions) is not None
         if (
@@ -120,6 +122,9 @@ class Capacity(Component):
     async def _check(self) -> list[Problem]:
         usage, obstacle = Usage(), ""
         if self._forwarder != PATCHED:
+            if self._is_new:
+                await self._read_timeouts()
+                self._is_new = False
             usage, _ = await self._in_thread(kernel.read_conntrack)
         if usage.ratio(CONNTRACK) >= GROWTH_RATIO:
             percent = self._config.global_defs.conntrack_memory
@@ -155,10 +160,16 @@ class Capacity(Component):
             self._sample_due = now + SAMPLE_PAUSE * cost
         return replace(usage, addresses=addresses)
 
-    async def _evict(self, *, for_conntrack: bool) -> None:
+    async def _read_timeouts(self) -> None:
         ipvs = await self._dataplane.timeouts() if self._forwarder == IPVS else None
+        self._timeouts, _ = await self._in_thread(
+            partial(kernel.read_timeouts, self._config, ipvs, self._timeouts)
+        )
+
+    async def _evict(self, *, for_conntrack: bool) -> None:
+        await self._read_timeouts()
         counts, cost = await self._in_thread(
-            partial(kernel.evict, self._config, ipvs, for_conntrack=for_conntrack)
+            partial(kernel.evict, self._timeouts, for_conntrack=for_conntrack)
         )
         now = time.monotonic()
         for each in self._shortages:

@@ -67,19 +67,20 @@ def grow(usage: Usage, percent: int) -> str:
     return ""
 
 
-def evict(config: Config, ipvs: LvsTimeouts | None, *, for_conntrack: bool) -> dict[str, int]:
+def evict(known: eviction.Timeouts, *, for_conntrack: bool) -> dict[str, int]:
     """Delete the idlest sessions of the services, and return their number by the resource that was short."""
     services = sessions.services()
     found = list(filter(services.has, sessions.tracked()))
     entries, limit = sessions.conntrack_entries()  # the reading has removed those that had expired
     excess = entries - int(eviction.TARGET_RATIO[CONNTRACK] * limit) if for_conntrack else 0
-    chosen = eviction.choose(found, _read_timeouts(config, ipvs), excess, sessions.local_ports())
+    chosen = eviction.choose(found, known, excess, sessions.local_ports())
     flows.delete([flow for each in chosen.values() for flow in each])
     return {resource: len(each) for resource, each in chosen.items()}
 
 
-def _read_timeouts(config: Config, ipvs: LvsTimeouts | None) -> eviction.Timeouts:
-    """An entry has our timeouts, or those of the host if it is older than their table."""
+def read_timeouts(config: Config, ipvs: LvsTimeouts | None, earlier: eviction.Timeouts) -> eviction.Timeouts:
+    """An entry has our timeouts, or those of the host if it is older than their table. It has the
+    `earlier` ones if its last packet came before they were changed."""
     host = read_tcp_settings()
     tcp, udp = policies(config, ipvs, host)
     found: dict[tuple[int, str], list[int]] = {}
@@ -92,4 +93,5 @@ def _read_timeouts(config: Config, ipvs: LvsTimeouts | None) -> eviction.Timeout
         int(read_sysctl(f"net/netfilter/nf_conntrack_udp_timeout{end}") or 0) for end in ("", "_stream")
     )
     of_udp = sorted({*of_host, *dict(udp.seconds).values()})
-    return found | {(Protocol.UDP, state): of_udp for state in ("ANSWERED", "UNANSWERED")}
+    found |= {(Protocol.UDP, state): of_udp for state in ("ANSWERED", "UNANSWERED")}
+    return {state: sorted({*seconds, *earlier.get(state, ())}) for state, seconds in found.items()}
