@@ -4,10 +4,10 @@ import contextlib
 import socket
 from ipaddress import ip_address
 
-from keepalive_py.config.blocks.session_replication import TABLE
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.kernel_resources import REPLICATION_TABLE
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.sessions.replication.holdings import ESTABLISHED
@@ -34,7 +34,7 @@ def test_a_connection_that_has_moved_here_counts():
         with node.call(NetlinkSocket, NETLINK_NETFILTER) as conntrack:
             conntrack.send(changes.create(record, 4, 10_000, 1))
         assert node.run(active_connections()) == [0]
-        node.output(["nft", f"add table inet {TABLE}"])
+        node.output(["nft", f"add table inet {REPLICATION_TABLE}"])
         assert node.run(active_connections()) == [1]
 
 

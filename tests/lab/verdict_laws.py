@@ -156,6 +156,8 @@ class Trials:
                             if is_as_written(before, after, old, word)
                             else "WRONG, misread"
                         )
+                    elif re.fullmatch(r"\s*real_server \S+ 0 \{", line):  # no port means port 0
+                        outcome = "the same server, with its port written out"
                     else:
                         is_idle = meaning("\n".join(lines[:number] + lines[number + 1 :])) == before
                         outcome = "the line had no effect" if is_idle else "WRONG, ignored"

@@ -76,7 +76,11 @@ def test_a_reload_of_the_firewall_from_an_old_listing_moves_no_client(chain):
     chain.run(service(6, 80, PERSISTENT))
     saved, servers = listing(chain), servers_of(chain, clients)
     nft(chain.node, PROGRAMS[0], f"flush ruleset\n{saved}")
-    equal(lambda: listing(chain).count(" expires "), 2 * len(clients), within=20, what="clients and copies")
+
+    def count_clients():
+        return sum(listing(chain).count(f"{each} ") for each in clients)
+
+    equal(count_clients, 2 * len(clients), within=20, what="clients and copies")
     assert servers_of(chain, reversed(clients)) == servers
 
 

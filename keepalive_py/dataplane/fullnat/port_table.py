@@ -27,6 +27,7 @@ class PortTable(NamedTable):
         super().__init__(name, namespace)
         self._namespace = namespace
         self._is_started = False
+        self._was_flushed = True  # for private names: a saved ruleset has other offsets than a new table
 
     def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
         """Change only the chains and sets that differ, unless the open connections have no place."""

@@ -8,7 +8,7 @@ import random
 import time
 from dataclasses import dataclass, field
 
-from keepalive_py.config.blocks.session_replication import TABLE
+from keepalive_py.kernel_resources import REPLICATION_TABLE
 from lab.soak.guide import NODES, SERVERS, SWITCHES
 from lab.soak.site import INTERFACES, OWN, RANGE, SHARED, SHOP, VIP, Site
 
@@ -304,7 +304,9 @@ def flush_the_firewall(turn):
 
     turn.misses_ends = True
     turn.node.shell("nft flush ruleset")
-    turn.site.wait(lambda: TABLE in turn.node.shell("nft list tables"), "the rules of replication")
+    turn.site.wait(
+        lambda: REPLICATION_TABLE in turn.node.shell("nft list tables"), "the rules of replication"
+    )
 
 
 # ------------------------------------------------------------ etcd
