@@ -142,9 +142,18 @@ class InstanceClients:
                 if is_looping
                 else ""
             )
-        macs = {mac: address for (_, address), mac in self._host.neighbours().items() if address in servers}
-        for handshake in (each for each in self._wire.passed_on if each.server == vs.endpoint):
-            for sender in self._wire.begun[handshake]:
-                if (server := macs.get(sender.mac)) not in (None, handshake.client.address):
-                    return f"the server {server} has sent a connection of {handshake.client.address} back"
+        for handshake, server in self.returned():
+            is_probe = self._host.is_local(handshake.client.address)  # it went there against its hash
+            if (
+                handshake.server == vs.endpoint
+                and server in servers
+                and not (is_probe and vs.scheduler in BY_CLIENT)
+            ):
+                return f"the server {server} has sent a connection of {handshake.client.address} back"
         return ""
+
+    def returned(self) -> Iterator[tuple[Handshake, Address]]:
+        """Yield each SYN that this node has sent on and got back, with each address of its sender."""
+        back = [(each, sender.mac) for each in self._wire.passed_on for sender in self._wire.begun[each]]
+        for (_, address), mac in self._host.neighbours().items() if back else ():
+            yield from ((each, address) for each, by in back if by == mac and address != each.client.address)

@@ -16,7 +16,7 @@ from keepalive_py.diagnosis.overheard import Overheard
 from keepalive_py.diagnosis.prober import Prober, WhoHas
 from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
 from keepalive_py.kernel.host_network import Host
-from keepalive_py.net import Address
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.problem import Problem
 
 __all__ = ["InstanceDoctor"]
@@ -41,6 +41,7 @@ class InstanceDoctor:
     ) -> None:
         """Raises OSError."""
         self.gaps: list[str] = []
+        self.balancing: set[Endpoint] = set()  # DR servers that have sent a connection back
         self._config, self._instances, self._read_rows = config, instances, read_rows
         self._before = read_rows()
         self._wire = Overheard({address for each in instances for address in addresses_of(each)})
@@ -75,6 +76,7 @@ class InstanceDoctor:
                 report.findings += clients.findings(instance, election)
                 reports.append(report)
             self.gaps += clients.gaps
+            self.balancing = {Endpoint(server, each.server.port) for each, server in clients.returned()}
         return reports
 
     def _state(self, instance: VrrpInstance, row: Mapping[str, Any], *, is_steady: bool) -> Finding:

@@ -289,6 +289,14 @@ def examining(
             place, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
         )
     examination.gaps += doctor.gaps
+    balancing = {str(server) for server in doctor.balancing}  # they have the address, or would not balance
+    for report in examination.reports:
+        report.findings = [
+            each
+            for each in report.findings
+            if not (each.problem and each.problem.kind == "server_lacks_address")
+            or each.problem.where.partition(" ")[0] not in balancing
+        ]
 
 
 def daemon_status(path: str, resource: str = "/v1/status") -> tuple[Row | None, str]:
