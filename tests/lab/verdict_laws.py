@@ -198,9 +198,9 @@ def is_as_written(before, after, old, word):
     interfaces = {name for _, name in socket.if_nameindex()} - {*HOLDERS}  # the announcer creates its own
     is_input = old.startswith("/") and os.path.isfile(old) and old != str(CONFIG)  # a rollout creates that
     is_of_host = old in interfaces or is_input
-    word = re.sub(r"(?<=\.)\d+-250$", "250", word)  # the last address of a range
     word = "=False" if word in ("false", "off", "no") and old in SWITCHES else word
-    return not is_of_host and shown(after).count(word) > shown(before).count(word)
+    forms = word, re.sub(r"(?<=\.)\d+-250$", "250", word)  # in a free text, or the last address of a range
+    return not is_of_host and any(shown(after).count(each) > shown(before).count(each) for each in forms)
 
 
 def shown(config):
