@@ -32,7 +32,8 @@ KillMode=process
 ExecStop=
 ExecStopPost=
 """
-OF_THE_OLD: Final = "PIDFile=\nRuntimeDirectory=\n"  # they belong to the new program now
+# Both belong to the new program now. systemd 219 ignores an empty PIDFile=, and would adopt that program.
+OF_THE_OLD: Final = "PIDFile=/run/keepalived-former.pid\nRuntimeDirectory=\n"
 WITHOUT_HOOKS: Final = "ExecStartPre=\nExecStartPost=\n"  # they have run when keepalived started
 
 
