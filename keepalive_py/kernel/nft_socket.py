@@ -83,7 +83,8 @@ class NfTables:
                 number = netlink.outcome(message).errno
                 if number == errno.EINVAL and not _Kernel.has_nftables and not os.path.exists(MODULE):
                     raise _note_absence()  # nfnetlink has no such subsystem
-                if number not in (0, errno.ENOENT):
+                # Before Linux 4.16 each family has a module, and no tables until that is loaded.
+                if number not in (0, errno.ENOENT, errno.EAFNOSUPPORT):
                     raise self._kernel_error("read the nf_tables table", number)
                 break
             bodies.append(bytes(message.payload[netlink.NETFILTER.size :]))
