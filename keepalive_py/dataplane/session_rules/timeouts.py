@@ -66,10 +66,9 @@ def table(
     translated: Iterable[ServiceKey],
     timeouts: Iterable[Timeouts],
     direct: Iterable[ServiceKey],
-    *,
-    in_ipvs: bool = True,
+    privileged: Timeouts | None = None,
 ) -> Objects:
-    """Without IPVS, the `timeouts` of TCP are those of the host."""
+    """TCP from privileged ports gets its own timeouts, or else those of the host."""
     built = Objects()
 
     def apply(each: Timeouts) -> bytes:
@@ -86,8 +85,9 @@ def table(
             only, policy = rule.only(kind.family, protocol), by_protocol[protocol]
             is_ours = rule.load(*kind.in_connection) + rule.is_in(name)
             if protocol is Protocol.TCP:
-                rules.append(only + is_privileged + is_ours + (apply(policy) if in_ipvs else rule.ACCEPT))
-                policy = shortened(policy)
+                rules.append(
+                    only + is_privileged + is_ours + (apply(privileged) if privileged else rule.ACCEPT)
+                )
             rules.append(only + is_ours + apply(policy))
     if rules:
         built.chains["translated"] = Chain(tuple(rules), Hooks.SET_TIMEOUTS)

@@ -100,19 +100,16 @@ class Needs:
                 self.proxied.remove(key)
                 self.not_proxied.append(key)
 
-    def tables(self, ipvs: LvsTimeouts, tcp_settings: dict[int, int]) -> dict[str, Objects]:
+    def tables(
+        self, ipvs: LvsTimeouts, tcp_settings: dict[int, int], *, takes_turns: bool = True
+    ) -> dict[str, Objects]:
         """Return the tables by their names. `ipvs` are the present timeouts of IPVS, `tcp_settings` those of
-        conntrack (`timeouts.TCP_SETTINGS`)."""
+        conntrack (`timeouts.TCP_SETTINGS`). Unless local ports can take turns, closed connections must hold
+        them."""
         if not self.translated:
             return {}
         settings = self._config.global_defs
-        tcp, udp = policies(self._config, ipvs if self._in_ipvs else None, tcp_settings)
-        tables = {TIMEOUTS: timeouts.table(self.translated, (udp, tcp), self.direct, in_ipvs=self._in_ipvs)}
-        seconds = dict(tcp.seconds)
-        closing = max(seconds[state] for state in timeouts.CLOSING)
-        idle = ipvs.tcp if self._in_ipvs else seconds[timeouts.ESTABLISHED]
-        is_told_apart = closing < seconds[timeouts.ESTABLISHED]
-        tables[LOCAL_PORTS] = local_ports.table(self._pooled, idle, closing if is_told_apart else 0)
+        tables = self._tables_of_time(ipvs, tcp_settings, takes_turns=takes_turns)
         # conntrack sees one direction of DR and TUN, and finds good segments invalid.
         tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
         tracked = [key for key in tracked if key not in self._mixed]
@@ -129,6 +126,27 @@ class Needs:
         if self.proxied:
             tables[SYN_PROXY] = self.syn_proxy_table()
         return {name: table for name, table in tables.items() if table.chains}
+
+    def _tables_of_time(
+        self, ipvs: LvsTimeouts, tcp_settings: dict[int, int], *, takes_turns: bool
+    ) -> dict[str, Objects]:
+        tcp, udp = policies(self._config, ipvs if self._in_ipvs else None, tcp_settings)
+        privileged = tcp if self._in_ipvs else None
+        usual = timeouts.shortened(tcp) if takes_turns else privileged
+        tables = {
+            TIMEOUTS: timeouts.table(self.translated, filter(None, (udp, usual)), self.direct, privileged)
+        }
+        if takes_turns:
+            seconds = dict(tcp.seconds)
+            closing, established = (
+                max(seconds[state] for state in timeouts.CLOSING),
+                seconds[timeouts.ESTABLISHED],
+            )
+            idle = ipvs.tcp if self._in_ipvs else established
+            tables[LOCAL_PORTS] = local_ports.table(
+                self._pooled, idle, closing if closing < established else 0
+            )
+        return tables
 
     def syn_proxy_table(self) -> Objects:
         return syn_proxy.table(self.proxied, self._config.global_defs, in_ipvs=self._in_ipvs)

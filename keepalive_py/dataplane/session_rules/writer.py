@@ -18,6 +18,7 @@ from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.kernel.nft_table import UNSUPPORTED, NamedTable, has_table
@@ -35,6 +36,7 @@ from keepalive_py.kernel_resources import (
 )
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.problem import Problem
+from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
 
@@ -70,6 +72,7 @@ class RuleWriter:
         self._namespace, self._in_ipvs = namespace, in_ipvs
         self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None
         self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None
+        self._takes_turns = True
         self._wanted: dict[str, Objects] = {}
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
@@ -115,10 +118,15 @@ class RuleWriter:
         if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
             needs = await self._in_namespace(lambda: Needs(config, marks, in_ipvs=self._in_ipvs))
             self._needs = config, marks, needs
+            lack = await self._in_namespace(lambda: find_lack(Facility.REWRITING)) if needs.local else ""
+            if lack and self._takes_turns:
+                need = Facility.REWRITING.value
+                log.info(f"Closed connections keep their entries: ports in turn need {need} ({lack})")
+            self._takes_turns = not lack
         needs, tcp = self._needs[2], await self._in_namespace(read_tcp_settings)
 
         def build() -> dict[str, Objects]:
-            wanted = needs.tables(timeouts, tcp)
+            wanted = needs.tables(timeouts, tcp, takes_turns=self._takes_turns)
             if needs.translated and SYN_PROXY not in wanted and has_table(SYN_PROXY):
                 wanted[SYN_PROXY] = needs.syn_proxy_table()
             return wanted

@@ -60,6 +60,12 @@ def test_only_what_is_used_has_a_table():
     assert tables(service(method="NAT", protocol="UDP"), in_ipvs=False) == {TIMEOUTS, FLUSH_GUARD}
 
 
+def test_closed_connections_hold_their_ports_where_these_cannot_take_turns():
+    found = needs(service()).tables(LvsTimeouts(900, 120, 300), timeouts.TCP_DEFAULTS, takes_turns=False)
+    assert LOCAL_PORTS not in found
+    assert [dict(each.seconds)[timeouts.TIME_WAIT] for each in found[TIMEOUTS].timeouts.values()] == [120]
+
+
 @pytest.mark.parametrize(
     "blocks",
     [
