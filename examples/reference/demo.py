@@ -76,7 +76,7 @@ class Demo:
         self.node.add_addresses("back", "10.2.0.1/24")
         self.node.sysctl("net.ipv4.ip_forward", 1)
         self.servers.add_addresses("eth0", *(f"{address}/24" for address in SERVERS))
-        self.servers.route("10.200.0.0/29", "10.2.0.1")
+        self.servers.route("10.200.0.0/28", "10.2.0.1")
 
     def run(self) -> None:
         self.wire()
@@ -219,7 +219,7 @@ def main() -> int:
             "Run the demo as root, in a container with --privileged. Now only checks are shown.\n", flush=True
         )
         os.execv(sys.executable, [sys.executable, str(HERE.parent / "demo/demo.py"), *sys.argv[1:]])
-    print(f"client {CLIENT} --> {VIP}:80 [FULLNAT node] 10.200.0.1-4 --> servers {FIRST}-13")
+    print(f"client {CLIENT} --> {VIP}:80 [FULLNAT node] 10.200.0.1-15 --> servers {FIRST}-13")
     if is_plain_user:
         print("Without root, in a user namespace. Left out: IPVS, which needs root.")
     with tempfile.TemporaryDirectory(prefix="keepalive-demo.") as home:
