@@ -152,7 +152,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "servers go down repeatedly on {{ $labels.instance }}"
-          description: "Compare the durations of checks. docs/guards.md describes settings against flapping."
+          description: "Compare the durations of checks. docs/pools.md#guards describes settings against flapping."
 
       - alert: OverrideTooOld
         expr: keepalive_overrides > 0

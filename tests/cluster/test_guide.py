@@ -1,4 +1,4 @@
-"""The files of docs/etcd.md for three machines, with their addresses on loopback."""
+"""The files of docs/first-cluster.md and docs/etcd.md for three machines, with addresses on loopback."""
 
 from __future__ import annotations
 
@@ -14,17 +14,18 @@ import pytest
 from lab.cluster_nodes import Nodes
 from until import until
 
-GUIDE = (Path(__file__).parents[2] / "docs/etcd.md").read_text()
-ENDPOINT = r"(?m)^ +endpoint http://10\.2\.0\.(\d):2379$"
+DOCS = Path(__file__).parents[2] / "docs"
+GUIDE, CLUSTER = (DOCS / "etcd.md").read_text(), (DOCS / "first-cluster.md").read_text()
+ENDPOINT = r"(?m)^ +endpoint http://10\.3\.0\.(\d):2379$"
 
 
 def settings(number: int) -> dict[str, str]:
     """Return /etc/default/etcd of a machine."""
-    values = dict(re.findall(r"(?m)^ +(ETCD_\w+)=(.+)$", GUIDE))
+    values = dict(re.findall(r"(?m)^ +(ETCD_\w+)=(.+)$", CLUSTER))
     for name in values.keys() - {"ETCD_INITIAL_CLUSTER"}:
-        value = values[name].replace("lvs1", f"lvs{number}").replace("10.2.0.1:", f"10.2.0.{number}:")
+        value = values[name].replace("$N", str(number))
         values[name] = value.partition(",")[0]  # 127.0.0.1 would be the same for all
-    return {name: value.replace("//10.2.0.", "//127.10.2.") for name, value in values.items()}
+    return {name: value.replace("//10.3.0.", "//127.10.2.") for name, value in values.items()}
 
 
 @pytest.fixture

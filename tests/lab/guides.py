@@ -39,6 +39,7 @@ def machines(tmp_path, names):
             )
         shells = {name: [machine.shell] for name, machine in made.items()}
         shells["servers"] = [made[name].shell for name in names if "server" in name]
+        shells["nodes"] = [made[name].shell for name in names if "node" in name]
         shells["client"] = [lambda command: client.output(["bash", "-c", f"{command}; true"])]
         nodes = [made[name] for name in names if "node" in name]
         for node in nodes:

@@ -52,7 +52,7 @@ BLUR_TIME = 0.3  # s within which the order of events on two nodes is unknown
 
 
 class Excuse(enum.Enum):
-    """The limits that docs/replication.md names. The first expires at MAX_YOUTH, and the second with a packet
+    """The limits of replication in the manual. The first expires at MAX_YOUTH, and the second with a packet
     after FORGET_TIME. The others expire when a lasting connection takes the port, or with the entry."""
 
     MOVED_YOUNG = "lost: it moved before it was copied"

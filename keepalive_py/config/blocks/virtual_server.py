@@ -278,7 +278,7 @@ class VirtualServer(
         Choice({name: name for name in (*SCHEDULERS, *OTHER_SCHEDULERS)}),
         default="wlc",
         aliases=("lvs_sched",),
-        doc="IPVS scheduler.",
+        doc="IPVS scheduler. Use wrr for short requests, wlc for long connections, and mh to hash clients.",
     )
     scheduler_flags: SchedulerFlag = SchedulerFlag.NONE  # SCHED1..3 and ONE_PACKET
     forwarding: Forwarding = keyword(

@@ -192,7 +192,7 @@ def pool_of(service: ServiceState) -> Json:
 
 
 def guards_of(service: ServiceState) -> Json:
-    """Return the settings and the state of its guards: see docs/guards.md."""
+    """Return the settings and the state of its guards: see docs/pools.md#guards."""
     vs = service.vs
     return {
         "depool_threshold": vs.depool_threshold,

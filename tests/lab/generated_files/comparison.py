@@ -20,7 +20,7 @@ SECOND_BURST = 1.4  # s
 # The seconds in which a daemon notices a step, by its first word.
 REACTIONS = {"start": 2.5, "script": 2.5, "servers": 6.0, "rival": 1.0}
 NOTE = '#!/bin/sh\nhome=$1\nshift\necho "$*" >>"$home/notes"\n'
-# What docs/migration.md lists: patterns for `STEP: FACT`, by who has the fact.
+# What docs/differences.md lists: patterns for `STEP: FACT`, by who has the fact.
 ONLY_KEEPALIVED = (
     r".*: route (fd06:\d::/64 via|10\.6\.\d\.0/24 (dev|proto 18 nexthop)) "  # not removed
     r"|stop: route (\S+ )?10\.9\.0\.0/"

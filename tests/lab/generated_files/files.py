@@ -1,7 +1,7 @@
 """A configuration for each seed, from the declarations of the keywords.
 
 It has the sloppiness of real files: tails, any order, repeated, obsolete and misplaced keywords. It avoids
-what docs/migration.md lists as different on purpose. HOME stands for the directory of a node.
+what docs/differences.md lists as different on purpose. HOME stands for the directory of a node.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Everyday operations in a seeded order, on the system of docs/reference-system.md with traffic.
+"""Everyday operations in a seeded order, on the system of docs/first-cluster.md with traffic.
 
 | module | purpose |
 |---|---|

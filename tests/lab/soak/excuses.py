@@ -1,4 +1,4 @@
-"""The limits that docs/replication.md names. Each waives one law for one connection, for a time."""
+"""The limits of replication in the manual. Each waives one law for one connection, for a time."""
 
 import enum
 import math

@@ -1,4 +1,4 @@
-"""The commands of docs/reference-system.md, on machines with a systemd of their own.
+"""The commands of docs/first-cluster.md, on machines with a systemd of their own.
 
 `ssh` prints what its command prints on node1, and the files of `scp` are copied afterwards. With
 KEEPALIVE_PRINT=1, each output that differs from the page is printed instead of failing.
@@ -14,7 +14,7 @@ from keepalive_py.lab.namespace import link
 from lab.debian import ROOT
 
 NODES, SWITCHES, SERVERS = (1, 2, 3), (1, 2), (1, 2, 3)  # the guide names only two servers
-GUIDE = (ROOT / "docs/reference-system.md").read_text()
+GUIDE = (ROOT / "docs/first-cluster.md").read_text()
 GROUPS = {
     "real servers": [f"server{number}" for number in SERVERS],
     "nodes": [f"node{number}" for number in NODES],

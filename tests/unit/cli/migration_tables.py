@@ -1,4 +1,4 @@
-"""Generate the tables of docs/migration.md from the declarations of options, signals and keywords.
+"""Generate the tables of docs/differences.md from the declarations of options, signals and keywords.
 
 A test compares the page with the result of `fill`.
 """

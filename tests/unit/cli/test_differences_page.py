@@ -1,5 +1,5 @@
-"""docs/migration.md: its tables are those of the program, and what it promises is held by a test.
-`python tests/unit/cli/test_migration_guide.py` writes the tables anew."""
+"""docs/differences.md: its tables are those of the program, and what it promises is held by a test.
+`python tests/unit/cli/test_differences_page.py` writes the tables anew."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from keepalive_py.control.metrics import FAMILIES
 from keepalive_py.daemon.runtime import DaemonRuntime
 
 TESTS = Path(__file__).parents[2]
-PAGE = TESTS.parent / "docs" / "migration.md"
+PAGE = TESTS.parent / "docs" / "differences.md"
 
 
 def test_the_tables_are_those_of_the_program() -> None:
@@ -49,7 +49,7 @@ def test_the_metrics_that_replace_snmp_exist() -> None:
 
 def held_by() -> list[tuple[str, str]]:
     """Each row of the last table, with each of the names that hold it."""
-    table = PAGE.read_text(encoding="utf-8").partition("## What differs on purpose")[2]
+    table = PAGE.read_text(encoding="utf-8").partition("## Files, reloads, checks and scripts")[2]
     rows = [line.strip("| ").split(" | ") for line in table.splitlines() if line.startswith("| ")][1:]
     return [(row[0], name) for row in rows for name in re.findall(r"`([^`]+)`", row[-1])]
 
@@ -67,7 +67,10 @@ def test_what_differs_is_held_by_a_test(subject: str, name: str, known: set[str]
 
 
 def test_every_row_has_a_test() -> None:
-    rows = PAGE.read_text(encoding="utf-8").partition("## What differs on purpose")[2].count("\n| ") - 1
+    rows = (
+        PAGE.read_text(encoding="utf-8").partition("## Files, reloads, checks and scripts")[2].count("\n| ")
+        - 1
+    )
 
     assert len({subject for subject, _ in held_by()}) == rows
 

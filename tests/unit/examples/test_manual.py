@@ -1,0 +1,124 @@
+"""The manual's index, its examples of templates and git, and its table of promises."""
+
+import asyncio
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from keepalive_py.cli.ctl import main
+from keepalive_py.config.keywords.service_flags import SCHEDULERS
+from keepalive_py.sources.values_schema import TYPES
+from keepalive_py.testing import Options
+
+ROOT = Path(__file__).parents[3]
+DEPLOY = ROOT / "examples/git/deploy"
+SERVICE = (
+    "virtual_server 192.0.2.10 80 {\nprotocol TCP\nlvs_sched wrr\nlvs_method NAT\n"
+    "real_server 10.0.0.11 80 {\n%s\n}\n}\n"
+)
+
+
+def page(name):
+    return (ROOT / "docs" / name).read_text()
+
+
+def blocks(name, language):
+    return re.findall(rf"(?ms)^```{language}\n(.*?)^```", page(name))
+
+
+def test_the_index_has_the_pages_of_the_navigation():
+    _, *sections = yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"]
+    entries = [
+        item for section in sections for pages in section.values() for each in pages for item in each.items()
+    ]
+
+    assert re.findall(r"(?m)^\| \[(.*?)\]\((?:\.\./)?(.*?)\)", page("index.md")) == entries
+
+
+def test_the_tests_behind_the_promises_exist():
+    section = page("development.md").partition("## What holds the promises")[2].partition("\n## ")[0]
+    paths = re.findall(r"`(\S+\.py)`", section)
+
+    assert len(paths) > 10
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("templates.md", TYPES)])
+def test_each_scheduler_and_type_of_value_is_named(name, words):
+    assert [word for word in words if f"`{word}`" not in page(name)] == []
+
+
+@pytest.fixture
+def template(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "values.yaml").write_text(blocks("templates.md", "yaml")[0])
+    (path := tmp_path / "lb.conf.j2").write_text(blocks("templates.md", "jinja")[0])
+    return path
+
+
+async def test_the_template_makes_a_pair(mock_pair, template):
+    pair = await mock_pair(template, "lb1", "lb2", values=template.with_name("values.yaml"))
+
+    await pair.expect_holder("192.0.2.10", "lb1", within=4, lasting=10)
+    await pair["lb2"].expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 2, "10.0.0.12:80": 1})
+
+
+def test_the_schema_fits_the_template_and_names_a_misspelt_key(template, capsys):
+    command = re.search(r"(?m)^    keepalive-ctl (config render -t lb.*)", page("templates.md"))[1].split()
+    text, schema = blocks("templates.md", "jinja")
+    template.write_text(schema + text)
+
+    assert main(command) == 0
+    printed = capsys.readouterr()
+    assert ("priority 150" in printed.out, printed.err) == (True, "")
+
+    values = template.with_name("values.yaml")
+    values.write_text(values.read_text().replace("weight: 1", "wieght: 1"))
+    assert main(command) != 0
+    assert "wieght" in capsys.readouterr().err
+
+
+async def test_the_values_fit_the_bundled_template(mock_daemon):
+    values = yaml.safe_load(blocks("templates.md", "yaml")[1])
+    lb = await mock_daemon(template="cluster.conf.j2", values=values)
+
+    await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 1, "10.0.0.12:80": 2})
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="lacking: git")
+async def test_git_deploys_a_good_commit_and_takes_back_a_bad_one(live_daemon, tmp_path):
+    origin, clone, control = tmp_path / "origin", tmp_path / "clone", str(tmp_path / "control")
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "KEEPALIVE_CONTROL": control,
+    }
+
+    def run(*command):
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
+
+    def commit(line):
+        (origin / "keepalived.conf").write_text(SERVICE % line)
+        for words in (("add", "."), ("-c", "user.name=test", "-c", "user.email=", "commit", "-m", line)):
+            run("git", "-C", origin, *words).check_returncode()
+
+    run("git", "init", origin).check_returncode()
+    commit("weight 1")
+    run("git", "clone", origin, clone).check_returncode()
+    lb = await live_daemon(clone / "keepalived.conf", options=Options(control=control))
+
+    for line, status in (("weight 2", 0), ("wieght 3", 1)):
+        commit(line)
+        done = await asyncio.to_thread(run, DEPLOY, clone)
+
+        assert done.returncode == status, done
+        assert (clone / "keepalived.conf").read_text() == SERVICE % "weight 2"
+        await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 2})
+    assert "did you mean `weight`" in done.stdout + done.stderr
+    assert "refused" not in (await asyncio.to_thread(run, "keepalive-ctl", "status")).stdout
+    assert blocks("deployment.md", "sh") == [DEPLOY.read_text()]
