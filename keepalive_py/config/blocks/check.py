@@ -6,7 +6,6 @@ registry.
 
 from __future__ import annotations
 
-import hashlib
 import zlib
 from collections.abc import Mapping, Sequence
 from functools import cache
@@ -248,8 +247,8 @@ class NetworkCheckConfig(CheckConfig):
     def ticket(self) -> bytes:
         """Return the name by which the check asks the relay for its `service_path`, the same in each
         process."""
-        name = repr((self.KIND, self.label(), self.target, self.service_path))
-        return hashlib.blake2b(name.encode(), digest_size=12).digest()
+        name = repr((self.KIND, self.label(), self.target, self.service_path)).encode()
+        return zlib.crc32(name).to_bytes(4) + zlib.crc32(name[::-1]).to_bytes(4)  # hashlib would load OpenSSL
 
     def identity(self) -> tuple[object, ...]:
         return (

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Mapping
 
@@ -75,7 +74,7 @@ class RouterHost:
     def on_state(self, router: VirtualRouter, reason: Reason, detail: str) -> None:
         port = self._ports[router.settings.name]
         port.changed_at = time.time()
-        port.listens_since = max(port.listens_since, asyncio.get_running_loop().time())
+        port.listen_anew()
         port.reason = reason.value + (f" ({detail})" if detail else "")
         is_first = reason is Reason.START and router.state is not RouterState.MASTER
         first = " (init)" if is_first else ""

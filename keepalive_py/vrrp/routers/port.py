@@ -129,6 +129,9 @@ class Port:
             return
         self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
 
+    def listen_anew(self) -> None:
+        self.listens_since = max(self.listens_since, self._loop.time())
+
     def attempt(self, step: str) -> log.attempt:
         """Guard a step, so that the others of a transition follow. Its exception is a problem until the same
         step succeeds, or the router ends."""

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from keepalive_py.config.blocks.session_replication import SessionReplication
+from keepalive_py.config.model import Config
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.sessions.replication.component import SessionReplicator
@@ -87,7 +88,7 @@ async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_pat
     block = SessionReplication(
         members=(ip_address("127.0.0.1"),), certificate=files.certificate, key=files.key
     )
-    component, config = SessionReplicator("ipvs", StateDirectory("")), SimpleNamespace(virtual_servers=())
+    component, config = SessionReplicator("ipvs", StateDirectory("")), Config()
     first = component._settings = (await component._find_settings(config, block))[0]
     for name, is_same in (("certificate", True), ("key", False)):
         (tmp_path / getattr(other, name)).replace(getattr(files, name))

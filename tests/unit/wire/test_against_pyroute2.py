@@ -13,7 +13,7 @@ from pyroute2.netlink.nfnetlink.nftsocket import nft_set_elem_list_msg
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.kernel.codecs import conntrack, ipvs, nftables
+from keepalive_py.kernel.codecs import conntrack, ipvs
 from keepalive_py.kernel.codecs.netlink import HEADER, NLM_F_ACK, request
 from keepalive_py.kernel.codecs.nft_objects import TableCodec
 from keepalive_py.kernel.codecs.rtnetlink import (
@@ -26,6 +26,7 @@ from keepalive_py.kernel.codecs.rtnetlink import (
     decode_place,
     encode_change,
 )
+from keepalive_py.kernel_resources import FULLNAT_TABLE
 from keepalive_py.net import Protocol
 from keepalive_py.plan.table import Destination
 
@@ -119,11 +120,11 @@ def test_an_ipvs_destination() -> None:
 
 
 def test_an_element_of_an_nf_tables_map() -> None:
-    (data,) = TableCodec(nftables.TABLE).add_elements("tcp4", {b"key!": ("pool", "")})
+    (data,) = TableCodec(FULLNAT_TABLE).add_elements("tcp4", {b"key!": ("pool", "")})
 
     message = decoded(nft_set_elem_list_msg, data)
 
-    assert message.get_attr("NFTA_SET_ELEM_LIST_TABLE") == nftables.TABLE
+    assert message.get_attr("NFTA_SET_ELEM_LIST_TABLE") == FULLNAT_TABLE
     assert message.get_attr("NFTA_SET_ELEM_LIST_SET") == "tcp4"
     (found,) = message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS")
     assert found.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE") == b"key!"
