@@ -161,8 +161,8 @@ def test_a_drain_keeps_connections_and_the_commands_show_them(chain):
         (2, 2),
     ]
     assert (shown["counters"]["connections"], shown["local_addresses"]) == (5, [LOCAL[4]])
-    port = connection.getsockname()[1]
-    ends = [f"{CLIENT[4]}:{port}", f"{VIP[4]}:80", f"{LOCAL[4]}:{port}", f"{SERVERS['a'][4]}:{PORT}"]
+    port, local_port = connection.getsockname()[1], ask(connection)[2]
+    ends = [f"{CLIENT[4]}:{port}", f"{VIP[4]}:80", f"{LOCAL[4]}:{local_port}", f"{SERVERS['a'][4]}:{PORT}"]
     assert " ".join(ends) in " ".join(chain.ctl("sessions", "--server", SERVERS["a"][4]).split())
 
     connection.close()
