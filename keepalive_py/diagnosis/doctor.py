@@ -52,6 +52,7 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import CONNECTIONS
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.port_usage import CLOSED_TIME, USUAL_TIME_WAIT
 
 MAX_PROBED: Final = 128  # real servers of one run
 MAX_WATCHED: Final = 16  # services of one run
@@ -378,8 +379,9 @@ class Doctor:
         for path in paths:
             own = replace(path.service, servers=(path.server,))
             stuck = [each for each, _ in _sessions_of(own, tracker.stuck)]
-            states = [each.state for each, _ in _sessions_of(own, sample)]
-            completed = sum(state not in UNPROVEN for state in states)
+            sessions = [each for each, _ in _sessions_of(own, sample)]
+            states = [each.state for each in sessions]
+            completed = sum(_weight(each) for each in sessions if each.state not in UNPROVEN)
             has_new = any(self._has_just_completed(each) for each, _ in _sessions_of(own, sample))
             if finding := path.way_back(prober, stuck, completed, has_new=has_new):
                 yield finding
@@ -402,6 +404,12 @@ def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:
     for session in sessions:
         groups.setdefault(session.virtual, []).append(session)
     return groups
+
+
+def _weight(session: Session) -> int:
+    """A closed connection that lasts only seconds stands for all those that a half-open one has outlasted."""
+    is_brief = session.state == "TIME_WAIT" and session.timeout <= CLOSED_TIME
+    return USUAL_TIME_WAIT // CLOSED_TIME if is_brief else 1
 
 
 def _sessions_of(service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:

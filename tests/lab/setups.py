@@ -264,6 +264,8 @@ class Pair(Site):
 @contextlib.contextmanager
 def running(directory: Path, setup: Setup) -> Iterator[Pair]:
     with contextlib.closing(Pair(directory, setup)) as pair:
+        # These clients come before the doctor, which knows of them only while their entries last.
+        pair.node.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 121)
         pair.start_both()
         yield pair
 
@@ -291,7 +293,7 @@ def check_working(directory: Path, name: str) -> None:
         if setup.protocol == "TCP" and not setup.program:
             results.append(pair.doctor("--real-server", "-f", str(pair.daemon.config), host=pair.servers[0]))
         assert all(served)
-        assert [each["summary"] for each in results if each["state"] == "critical"] == []
+        assert not (critical := [each for each in results if each["state"] == "critical"]), critical
         equal(pair.critical_problems, [], within=TIMEOUT, what=pair.daemon.tail)  # it samples connections
         assert pair.masters() == [pair.node]
         with visiting(pair.ask):
