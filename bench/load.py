@@ -99,6 +99,8 @@ def node_of(program: str, dataplane: str, addresses: int = ADDRESSES) -> Iterato
     with tempfile.TemporaryDirectory() as home, contextlib.closing(LoadSite(Path(home), dataplane)) as site:
         if program == "haproxy":
             (site.home / "haproxy.cfg").write_text(HAPROXY)
+            site.node.sysctl("net.ipv4.ip_local_port_range", "1024 65535")  # else it runs out of ports
+            site.node.sysctl("net.ipv4.tcp_tw_reuse", 1)
             site.spawn(site.node, "haproxy", "-q", "-db", "-f", site.home / "haproxy.cfg")
         elif program == "rules":
             site.node.output(["nft", "-f", "-"], stdin=BARE_RULES)
