@@ -29,6 +29,7 @@ from pathlib import Path
 from statistics import median
 
 from isolated import isolate
+from isolation import OUTSIDE
 from lab.load import SERVERS, VIP, Counts, LoadSite, Mix, configuration, fill_table
 from load_plot import draw
 from sites import CPUCLOCK_SCHED, descendants
@@ -66,14 +67,15 @@ BARE_RULES = f"""table ip bare {{
 def host_setting(name: str, value: int) -> Iterator[None]:
     """Change a setting of conntrack that all namespaces share. 0 leaves it."""
     path = Path(f"/proc/sys/net/netfilter/nf_conntrack_{name}")
-    before = run_in("", path.read_text) if value else ""
+    home = os.environ.get(OUTSIDE)  # the namespace in which this program was started
+    before = run_in(home, path.read_text) if value else ""
     try:
         if value:
-            run_in("", lambda: path.write_text(str(value)))
+            run_in(home, lambda: path.write_text(str(value)))
         yield
     finally:
         if value:
-            run_in("", lambda: path.write_text(before))
+            run_in(home, lambda: path.write_text(before))
 
 
 def start_pair(site: LoadSite) -> None:
