@@ -42,6 +42,7 @@ from keepalive_py.lab.waiting import eventually
 
 ADDRESSES = 15  # local ones
 SETTINGS, TOA = ("redispatch", "conntrack_memory 0"), "toa {\ninsert {\n}\n}"
+PROXIES = ("haproxy", "haproxy-tuned")  # with the settings of a new host, and with all ports and their reuse
 HAPROXY = f"""global
     maxconn 9000
 listen web
@@ -99,10 +100,11 @@ def start_pair(site: LoadSite) -> None:
 @contextlib.contextmanager
 def node_of(program: str, dataplane: str, addresses: int = ADDRESSES) -> Iterator[LoadSite]:
     with tempfile.TemporaryDirectory() as home, contextlib.closing(LoadSite(Path(home), dataplane)) as site:
-        if program == "haproxy":
-            (site.home / "haproxy.cfg").write_text(HAPROXY)
-            site.node.sysctl("net.ipv4.ip_local_port_range", "1024 65535")  # else it runs out of ports
+        if program == "haproxy-tuned":  # else it runs out of ports
+            site.node.sysctl("net.ipv4.ip_local_port_range", "1024 65535")
             site.node.sysctl("net.ipv4.tcp_tw_reuse", 1)
+        if program in PROXIES:
+            (site.home / "haproxy.cfg").write_text(HAPROXY)
             site.spawn(site.node, "haproxy", "-q", "-db", "-f", site.home / "haproxy.cfg")
         elif program == "rules":
             site.node.output(["nft", "-f", "-"], stdin=BARE_RULES)
@@ -130,21 +132,24 @@ def daemon_time(site: LoadSite) -> float:
 
 def steady(chosen: argparse.Namespace) -> bool:
     print(
-        "program      rate     good    slow  failed  broken  unanswered  entries  machine  daemon  problems"
+        "program        rate     good    slow  failed  broken  unanswered  entries  machine  daemon  problems"
     )
     curves, is_good = {}, True
     for rate in chosen.rate:
         for program in chosen.programs or ["ours", "haproxy", "rules"]:
             with node_of(program, chosen.dataplane) as site:
                 seconds, kinds, before = [], set[str](), (machine_time(), daemon_time(site))
-                questions = 0 if program == "haproxy" else rate // 20
-                for counts in site.load(chosen.seconds, rate, Mix(), questions=questions):
+                questions = 0 if program in PROXIES else rate // 20
+                processes = len(os.sched_getaffinity(0))
+                for counts in site.load(
+                    chosen.seconds, rate, Mix(), questions=questions, processes=processes
+                ):
                     seconds.append((counts, site.entries()))
                     kinds.update(site.problems() if site.daemon.child and len(seconds) % 5 == 0 else ())
                 machine, daemon = machine_time() - before[0], daemon_time(site) - before[1]
             total = Counts.total(each for each, _ in seconds)
             print(
-                f"{program:11}{rate:6}{total.good:9}{total.slow:8}{total.failed:8}{total.broken:8}"
+                f"{program:13}{rate:6}{total.good:9}{total.slow:8}{total.failed:8}{total.broken:8}"
                 f"{total.asked - total.answered:12}{max(each for _, each in seconds):9}"
                 f"{machine / rate / chosen.seconds * 1e6:6.0f} us{daemon / chosen.seconds:8.1%} ",
                 *sorted(kinds), flush=True,
@@ -153,9 +158,7 @@ def steady(chosen: argparse.Namespace) -> bool:
                 (each.good, each.slow + each.failed, n) for each, n in seconds
             ]
             holds = not total.failed + total.broken and total.slow < total.good / 1000
-            is_good &= program in ("haproxy", "rules") or (
-                holds and total.good > 0.98 * rate * chosen.seconds
-            )
+            is_good &= program in (*PROXIES, "rules") or (holds and total.good > 0.98 * rate * chosen.seconds)
     if chosen.plot:
         chosen.plot.write_text(draw(curves))
     return is_good
@@ -164,7 +167,7 @@ def steady(chosen: argparse.Namespace) -> bool:
 def cost(chosen: argparse.Namespace) -> bool:
     """Client, node and servers share one processor, so the time of a connection is their processor time."""
     os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
-    programs = ["routed", "rules", "plain", "ours", "haproxy"]
+    programs = ["routed", "rules", "plain", "ours", "haproxy-tuned"]
     times: dict[tuple[str, int], list[float]] = {(each, keeps): [] for each in programs for keeps in (0, 1)}
     with contextlib.ExitStack() as stack:
         sites = {each: stack.enter_context(node_of(each, chosen.dataplane)) for each in programs}
@@ -178,17 +181,18 @@ def cost(chosen: argparse.Namespace) -> bool:
         (program, keeps): median(own - base for own, base in zip(found, times["routed", keeps], strict=True))
         for (program, keeps), found in times.items()
     }
+    peer = [added["haproxy-tuned", keeps] for keeps in (0, 1)]
     print("microseconds that the node adds    connection  x HAProxy   request  x HAProxy")
     titles = {
         "plain": "ours",
         "ours": "ours with redispatch and TOA",
         "rules": "bare rules",
-        "haproxy": "HAProxy",
+        "haproxy-tuned": "HAProxy",
     }
     for program in programs[1:]:
-        cells = (f"{added[program, n]:10.1f} {added[program, n] / added['haproxy', n]:10.2f}" for n in (0, 1))
+        cells = (f"{added[program, n]:10.1f} {added[program, n] / peer[n]:10.2f}" for n in (0, 1))
         print(f"{titles[program]:35}", *cells, sep="")
-    return all(added["plain", keeps] <= 0.4 * added["haproxy", keeps] for keeps in (0, 1))
+    return all(added["plain", keeps] <= 0.4 * peer[keeps] for keeps in (0, 1))
 
 
 def overload(chosen: argparse.Namespace) -> bool:
@@ -269,7 +273,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("part", choices=parts)
     parser.add_argument("--dataplane", choices=["nftables", "ipvs"], default="nftables")
-    parser.add_argument("--programs", nargs="+", choices=["ours", "replicated", "haproxy", "rules"])
+    parser.add_argument("--programs", nargs="+", choices=["ours", "replicated", *PROXIES, "rules"])
     parser.add_argument(
         "--rate", nargs="+", type=int, default=[4000], help="connections or questions a second"
     )

@@ -170,7 +170,7 @@ int main(int argc, char **argv) {
     if (argc < 3) return 2;
     target.sin_port = htons(80), target.sin_addr.s_addr = inet_addr(argv[2]);
     queue = epoll_create1(0);
-    srandom(time(NULL));
+    srandom(time(NULL) + getpid());
     if (!strcmp(argv[1], "echo")) return echo();
     if (!strcmp(argv[1], "closed") && argc == 5) closed_loop(atof(argv[3]), atoi(argv[4]));
     else if (argc == 6 + KINDS) open_loop(atof(argv[3]), atof(argv[4]), atof(argv[5]), atof(argv[6]), argv + 7);

@@ -148,13 +148,17 @@ class LoadSite:
         self.daemon.start_and_wait() if self.daemon.child is None else self.daemon.reload_and_wait()
         eventually(self.answers, within=60, what=self.daemon.tail)
 
-    def load(self, seconds, rate, mix=ONLY_SHORT, *, questions=0, lasting=150):
-        """Yield the counts of each second, and of five more."""
-        words = map(str, (seconds, rate, questions, lasting, *mix))
-        child = self.spawn(self.client, self.program, "open", VIP, *words, stdout=subprocess.PIPE, text=True)
-        for line in child.stdout:
-            yield Counts(*map(int, line.split()[1:]))
-        assert child.wait() == 0
+    def load(self, seconds, rate, mix=ONLY_SHORT, *, questions=0, lasting=150, processes=1):
+        """Yield the counts of each second, and of five more. The kernel forwards a packet on the processor
+        of its sender, so a high rate needs several `processes`."""
+        words = [str(each) for each in (seconds, rate / processes, questions / processes, lasting, *mix)]
+        children = [
+            self.spawn(self.client, self.program, "open", VIP, *words, stdout=subprocess.PIPE, text=True)
+            for _ in range(processes)
+        ]
+        for lines in zip(*(each.stdout for each in children), strict=True):
+            yield Counts.total(map(int, line.split()[1:]) for line in lines)
+        assert all(each.wait() == 0 for each in children)
 
     def entries(self):
         return int(self.node.call(Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text))
