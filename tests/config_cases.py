@@ -138,6 +138,7 @@ def marked(body: str = "", server: str = "10.0.0.2 80", kind: str = "NAT") -> st
     return head("fwmark 3", body, server, kind).replace("protocol TCP\n", "", 1)
 
 
+TWO_ADDRESSES = "virtual_server_group G {\n10.0.0.1 80\n10.0.0.3 80\n}\n"
 ALONE = "virtual_server 10.0.0.1 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n}\n"
 BARE = "virtual_server 10.0.0.1 80 {\nreal_server 10.0.0.2 80 { }\n}\n"
 GROUP_LINES = """\
@@ -188,6 +189,14 @@ SERVERS = [
     case("S25", in_service("real_server fd00::2 80 { }"), 5, "family@5"),
     case("S26", head("10.0.0.1 80", server="10.0.0.2 8080", kind="DR"), 5, "ports-differ@6"),
     case("S27", marked(kind="DR"), 5, "fwmark-port@5"),
+    case("S27 sorry", marked("sorry_server 10.0.0.9 80", "10.0.0.2", "DR"), 5, "fwmark-port@4"),
+    case("S27 group", TWO_ADDRESSES + head("group G", "sorry_server 10.0.0.9 80", kind="DR"), 0),
+    case(
+        "S27 other port",
+        TWO_ADDRESSES + head("group G", "sorry_server 10.0.0.9 81", kind="DR"),
+        5,
+        "ports-differ@9",
+    ),
     case("S28", marked("protocol TCP"), 5, "fwmark-protocol@4"),
     case("S29", in_service("ops"), 5, "ops@5"),
     case("S30", in_service("alpha off"), 0, "ignored-argument@5"),

@@ -24,7 +24,7 @@ from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.net import Family
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
-from keepalive_py.plan.fwmarks import NO_MARKS
+from keepalive_py.plan.fwmarks import NO_MARKS, allocate
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
@@ -237,7 +237,8 @@ def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
     if all(any(True for _ in each.places(config)) for each in (FLOWTABLE, REPLICATION)):
         unused.append("`flowtable` has no effect beside `session_replication`, which must see each packet")
     if forwarder != DPVS and any(vs.syn_proxy for vs in config.virtual_servers):
-        keys = Needs(config, NO_MARKS, in_ipvs=forwarder != NFTABLES).not_proxied
+        marks = NO_MARKS if forwarder == NFTABLES else allocate(config, NO_MARKS, {})
+        keys = Needs(config, marks, in_ipvs=forwarder != NFTABLES).not_proxied
         lack = "on a standard kernel, `syn_proxy` needs FNAT by address and port"
         unused += (f"{key}: {lack}" for key in keys)
     if forwarder == NFTABLES:

@@ -73,7 +73,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     values["real_servers"] = _build_servers(draft, servers, group, context, copies)
     _check_group_families(draft, group)
     _resolve_quorum(draft)
-    values["sorry_server"] = _build_sorry_server(draft)
+    values["sorry_server"] = _build_sorry_server(draft, group)
     check_failover(draft)
     check_lists(draft, context.allow_lists, context.deny_lists)
     resolve_clients(draft, context.service_defaults, group)
@@ -279,7 +279,7 @@ def _resolve_quorum(draft: Draft) -> None:
     values["quorum"], values["hysteresis"] = quorum, hysteresis
 
 
-def _build_sorry_server(draft: Draft) -> SorryServer | None:
+def _build_sorry_server(draft: Draft, group: VirtualServerGroup | None) -> SorryServer | None:
     values = draft.values
     endpoint = values.get("sorry_endpoint")
     if endpoint is None:
@@ -291,17 +291,23 @@ def _build_sorry_server(draft: Draft) -> SorryServer | None:
         method["forwarding"] = own.forwarding
         if own.tunnel is not None:
             method["tunnel"] = own.tunnel
-    endpoint = Endpoint(endpoint.address, _sorry_port(draft, endpoint.port, method["forwarding"]))
+    endpoint = Endpoint(endpoint.address, _sorry_port(draft, endpoint.port, method["forwarding"], group))
     inhibit = _sorry_inhibit(draft, endpoint)
     return SorryServer(endpoint, inhibit=inhibit, where=draft.written.get("sorry_endpoint"), **method)
 
 
-def _sorry_port(draft: Draft, port: int, forwarding: Forwarding) -> int:
+def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualServerGroup | None) -> int:
     service = draft.head.endpoint
     if port == 0:
         return service.port if service else 0
     if forwarding in NATS or (service and service.port == port):
         return port
+    if group is not None and all(member.port == port for member in group.members if member.addresses):
+        return 0
+    if draft.head.fwmark is not None:
+        cleared = f"with a fwmark the sorry server has no port for {forwarding.value}: it is cleared"
+        draft.report("fwmark-port", cleared, field="sorry_endpoint")
+        return 0
     used = service.port if service else 0
     draft.report(
         "ports-differ",

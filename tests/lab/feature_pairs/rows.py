@@ -106,11 +106,15 @@ REFUSED = [
     ({"flowtable": "on", "dataplane": "ipvs"}, "`flowtable`"),
     ({"flowtable": "on", "replication": "on"}, "`flowtable`"),
 ]
-# Rows have these three together, since each two of them work. `-t --strict` refuses them too, and the status
+# Rows have these together, since each two of them work. `-t --strict` refuses them too, and the status
 # must have that problem and no other.
 NAMED = [
     ({"dataplane": "nftables", "group": "marks", "persistence": "on"}, "has its own persistence"),
     ({"dataplane": "ipvs", "access": "on", "tables": "unowned"}, "lifts the access lists"),
+    (
+        {"dataplane": "ipvs", "method": "FNAT", "group": "marks", "syn_proxy": "on"},
+        "FNAT by address and port",
+    ),
 ]
 PLAIN = {name: next(iter(values)) for name, values in FEATURES.items()}
 
