@@ -203,6 +203,30 @@ groups:
           summary: "health checks on {{ $labels.instance }} fail with local errors (descriptors, addresses)"
           description: "Such a check does not change the state of its server, so a failed server may stay. See the log."
 
+      # conntrack doubles at 50 % if it can, and sessions end at 80 % of the ports.
+      - alert: CapacityShort
+        expr: keepalive_capacity_used / keepalive_capacity_limit > 0.6
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
+
+      # A lasting shortage pages as CriticalProblem. These two also report a burst between two scrapes.
+      - alert: ConnectionsFoundNoRoom
+        expr: increase(keepalive_capacity_dropped_connections_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped new connections for lack of {{ $labels.resource }}"
+          description: "Add local addresses, or raise expected_sessions. docs/sizing.md has the calculation."
+
+      - alert: IdleSessionsEnded
+        expr: increase(keepalive_capacity_evicted_sessions_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has ended idle sessions for lack of {{ $labels.resource }}"
+          description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
+
       - alert: AddressNotAnnounced
         expr: keepalive_vip_state{state=~"not_announced|withdrawn"} == 1
         for: 5m

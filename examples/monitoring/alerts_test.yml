@@ -361,3 +361,45 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="ServiceWithoutQuorum"}', value: 1}
+
+  - name: a resource that stays short opens a ticket, conntrack that grows does not
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_capacity_used{instance="lb1", resource="local_ports"}', values: "45000x30"}
+      - {series: 'keepalive_capacity_limit{instance="lb1", resource="local_ports"}', values: "60000x30"}
+      - {series: 'keepalive_capacity_used{instance="lb1", resource="conntrack"}', values: "200000x30"}
+      - {series: 'keepalive_capacity_limit{instance="lb1", resource="conntrack"}', values: "262144 524288x29"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: CapacityShort}
+      - eval_time: 16m
+        alertname: CapacityShort
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: lb1, resource: local_ports}
+            exp_annotations:
+              summary: "lb1 uses 75% of its local_ports"
+              description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
+
+  - name: a burst without room opens tickets for an hour, a restart of the daemon does not
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_capacity_dropped_connections_total{instance="lb1", resource="conntrack"}', values: "0x5 30x70 0x10"}
+      - {series: 'keepalive_capacity_evicted_sessions_total{instance="lb1", resource="local_ports"}', values: "0x5 900x70 0x10"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: ConnectionsFoundNoRoom}
+      - {eval_time: 5m, alertname: IdleSessionsEnded}
+      - eval_time: 7m
+        alertname: ConnectionsFoundNoRoom
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: lb1, resource: conntrack}
+            exp_annotations:
+              summary: "lb1 has dropped new connections for lack of conntrack"
+              description: "Add local addresses, or raise expected_sessions. docs/sizing.md has the calculation."
+      - eval_time: 7m
+        alertname: IdleSessionsEnded
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: lb1, resource: local_ports}
+            exp_annotations:
+              summary: "lb1 has ended idle sessions for lack of local_ports"
+              description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
+      - {eval_time: 80m, alertname: ConnectionsFoundNoRoom}
+      - {eval_time: 80m, alertname: IdleSessionsEnded}

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from keepalive_py.control.metrics import Exposition, capacity_metrics
+from keepalive_py.dataplane.capacity.usage import CONNTRACK, Usage
 from keepalive_py.health.override import Action, Override
 from keepalive_py.pytest_plugin import StartDaemon
 
@@ -65,7 +67,10 @@ async def exported(mock_daemon: StartDaemon) -> Exported:
     await lb.balancer.overrides.put(Override(action=Action.DRAIN, server="10.0.0.1", by="me"))
     await lb.advance(60)
     await lb.runtime.backend.refresh()
-    text = b"".join(await lb.runtime.backend.metrics()).decode()
+    capacity = Exposition()  # a table in memory has no conntrack
+    counts = {name: {CONNTRACK: 0} for name in ("evicted_sessions", "dropped_connections")}
+    capacity_metrics(capacity, {"resources": Usage(1, 2).resources(), **counts})
+    text = b"".join([*await lb.runtime.backend.metrics(), *capacity.chunks()]).decode()
     found = {name: set(labels) for name, labels in NOT_IN_MEMORY.items()}
     for name, inside in re.findall(r"^(\w+)(?:\{(.*)\})? \S+$", text, re.MULTILINE):
         found.setdefault(name, set()).update(re.findall(r'(\w+)="', inside))
