@@ -68,11 +68,12 @@ def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterato
     count = max(expected, sizes.tracked)
     if sizes.limit and (sizes.limit < expected or count > MAX_LOAD * sizes.buckets):
         settings = " ".join(f"{dotted(name)}={value}" for name, value in settings_for(count).items())
+        keyword = "set `expected_sessions` in global_defs, or " if expected < count else ""
         yield Problem(
             "conntrack_table_small",
             "connection tracking is too small",
             evidence=f"{sizes.buckets} buckets and at most {sizes.limit} entries for {count} sessions",
-            remedy=f"set `expected_sessions` in global_defs, or run `sysctl -w {settings}` on the host",
+            remedy=f"{keyword}run `sysctl -w {settings}` on the host",
         )
 
 
