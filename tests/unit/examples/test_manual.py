@@ -1,6 +1,7 @@
 """The manual's index, its examples of templates and git, and its table of promises."""
 
 import asyncio
+import math
 import os
 import re
 import shutil
@@ -13,6 +14,7 @@ import yaml
 
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.keywords.service_flags import SCHEDULERS
+from keepalive_py.dataplane.table_sizes import Sizes, find_problems
 from keepalive_py.sources.values_schema import TYPES
 from keepalive_py.testing import Options
 
@@ -52,6 +54,24 @@ def test_the_tests_behind_the_promises_exist():
 @pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("templates.md", TYPES)])
 def test_each_scheduler_and_type_of_value_is_named(name, words):
     assert [word for word in words if f"`{word}`" not in page(name)] == []
+
+
+def test_the_sized_node_has_what_its_table_and_commands_say(tmp_path):
+    text = page("sizing.md")
+    (file := tmp_path / "keepalived.conf").write_text(text.split("```\n")[1])
+    done = subprocess.run(
+        [sys.executable, "-m", "keepalive_py", "-t", "--strict", "-f", file], capture_output=True, timeout=60
+    )
+    assert done.returncode == 0, done
+
+    first, last = map(int, re.search(r"\.(\d+)-[\d.]+\.(\d+) eth0", text).groups())
+    assert last - first + 1 == math.ceil(20_000 * 70 / (4 * 43_000))
+    entries = int(re.search(r"expected_sessions (\d+)", text)[1])
+    assert entries == 20_000 * 25
+    (problem,) = find_problems(Sizes(limit=262_144, buckets=262_144), entries)
+    assert problem.remedy == f"run `{re.search('sysctl -w .*', text)[0]}` on the host"
+    buckets = 1 << int(re.search(r"conn_tab_bits=(\d+)", text)[1])
+    assert list(find_problems(Sizes(20_000 * 130, buckets), entries)) == []
 
 
 @pytest.fixture
