@@ -205,7 +205,7 @@ groups:
 
       # conntrack doubles at 50 % if it can, and sessions end at 80 % of the ports.
       - alert: CapacityShort
-        expr: keepalive_capacity_used / keepalive_capacity_limit > 0.6
+        expr: keepalive_capacity_used / keepalive_capacity_limit > 0.7
         for: 15m
         labels: {severity: ticket}
         annotations:

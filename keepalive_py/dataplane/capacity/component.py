@@ -148,17 +148,18 @@ class Capacity(Component):
         return list(filter(None, found))
 
     async def _with_addresses(self, usage: Usage) -> Usage:
-        now, addresses = time.monotonic(), self._trend.latest.addresses if self._local else ()
+        now, before = time.monotonic(), self._trend.latest if self._local else Usage()
+        addresses, resting = before.addresses, before.resting
         has_changed = abs(usage.entries - self._sampled_entries) >= SAMPLE_CHANGE
         if (
             self._local
             and now >= self._sample_due
             and (has_changed or now - self._sampled_at >= SAMPLE_INTERVAL)
         ):
-            addresses, cost = await self._in_thread(partial(kernel.read_addresses, self._local))
+            (addresses, resting), cost = await self._in_thread(partial(kernel.read_addresses, self._local))
             self._sampled_at, self._sampled_entries = now, usage.entries
             self._sample_due = now + SAMPLE_PAUSE * cost
-        return replace(usage, addresses=addresses)
+        return replace(usage, addresses=addresses, resting=resting)
 
     async def _read_timeouts(self) -> None:
         ipvs = await self._dataplane.timeouts() if self._forwarder == IPVS else None

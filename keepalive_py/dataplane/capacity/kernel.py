@@ -11,7 +11,7 @@ from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.capacity import eviction
-from keepalive_py.dataplane.capacity.usage import CONNTRACK, Usage
+from keepalive_py.dataplane.capacity.usage import CONNTRACK, Usage, with_resting_ports
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.session_rules import timeouts
 from keepalive_py.dataplane.session_rules.wanted import policies
@@ -36,22 +36,23 @@ def read_conntrack() -> Usage:
     return Usage(*sessions.conntrack_entries(), parse_conntrack_failures(sessions.conntrack_statistics()))
 
 
-def read_addresses(local: Container[bytes]) -> tuple[AddressUsage, ...]:
-    """Estimate the use of these local addresses from a sample."""
+def read_addresses(local: Container[bytes]) -> tuple[tuple[AddressUsage, ...], AddressUsage | None]:
+    """Estimate the use of these local addresses from a sample: `addresses` and `resting` of a `Usage`."""
     if sessions.has_kernel_fullnat():
         ports = sessions.local_ports()
-        return tuple(
-            address_usage(sessions.read(), ports) if may_be_crowded(sessions.services(), ports) else ()
-        )
+        is_crowded = may_be_crowded(sessions.services(), ports)
+        return tuple(address_usage(sessions.read(), ports) if is_crowded else ()), None
     size = min(max(MIN_SAMPLE, sessions.conntrack_entries()[0] // 100), MAX_SAMPLE)
     sample, scale = sessions.sample(size)
-    return tuple(
+    sample = [each for each in sample if each.local in local]
+    addresses = tuple(
         replace(
             each, sessions=round(each.sessions * scale),
             busiest_sessions=min(each.ports, round(each.busiest_sessions * scale)),
         )
-        for each in address_usage(session for session in sample if session.local in local)
+        for each in address_usage(sample)
     )  # fmt: skip
+    return addresses, with_resting_ports(sample, scale)
 
 
 def grow(usage: Usage, percent: int) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.sessions.port_usage import CONNTRACK_WARNING_RATIO, PORTS_WARNING_RATIO
+from keepalive_py.sessions.port_usage import CONNTRACK_WARNING_RATIO, PORTS_WARNING_RATIO, AddressUsage
 
 WARNING_RATIO: Final = {CONNTRACK: CONNTRACK_WARNING_RATIO, PORTS: PORTS_WARNING_RATIO}
 TREND_RATIO: Final = 0.5  # from which the trend warns
@@ -15,6 +15,7 @@ WARNING_TIME: Final = 60.0  # s before the resource is used up
 BLAME_RATIO: Final = 0.7  # below it, a dropped connection has another cause, such as a race of two datagrams
 FULL_RATIO: Final = 0.99
 HOLD_TIME: Final = 5.0  # s for which a problem outlasts its last sign
+MORE_ADDRESSES: Final = "add addresses to its local_address_group"
 
 
 def count_dropped(trend: Trend, resource: str) -> int:
@@ -25,6 +26,17 @@ def count_dropped(trend: Trend, resource: str) -> int:
     if resource == PORTS:
         return trend.increase("insert_failed")
     return max(0, trend.increase("drop") - trend.increase("insert_failed")) + trend.increase("early_drop")
+
+
+def _early_return(resting: AddressUsage | None) -> Problem | None:
+    if resting is None or resting.ports_used_ratio < PORTS_WARNING_RATIO:
+        return None
+    what = "its ports may return while a server remembers them, which delays clients by a second"
+    evidence = (
+        f"at this rate {resting.ports_used_ratio:.0%} of its ports to {resting.busiest} "
+        "are in use, or were in the last minute"
+    )
+    return Problem("local_address_full", what, f"local address {resting.address}", evidence, MORE_ADDRESSES)
 
 
 class Shortage:
@@ -53,7 +65,7 @@ class Shortage:
         usage, evicts = trend.latest, now - self._evicted_at < WARNING_TIME
         is_critical = now - self._dropped_at < HOLD_TIME
         if not is_critical and not evicts and now - self._short_at >= HOLD_TIME:
-            return None
+            return _early_return(usage.resting) if self.resource == PORTS else None
         if self.resource == CONNTRACK:
             kind, where, remedy = "conntrack_full", "", obstacle
             what = "the conntrack table is full" if is_critical else "the conntrack table is nearly full"
@@ -63,7 +75,7 @@ class Shortage:
             kind, where = "local_address_full", f"local address {fullest.address}"
             what = "its ports are used up" if is_critical else "nearly used up"
             evidence = f"it uses {fullest.ports_used_ratio:.0%} of its ports to {fullest.busiest}"
-            remedy = "add addresses to its local_address_group"
+            remedy = MORE_ADDRESSES
         else:
             return None
         if is_critical:

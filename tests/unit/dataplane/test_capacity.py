@@ -7,7 +7,7 @@ import pytest
 
 from keepalive_py.dataplane.capacity import eviction
 from keepalive_py.dataplane.capacity.problems import Shortage
-from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
+from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage, with_resting_ports
 from keepalive_py.dataplane.fullnat import local_ports
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.port_usage import AddressUsage, closed_time
@@ -53,6 +53,18 @@ def test_dropped_clients_are_critical_for_the_resource_that_is_short():
     full = [Usage(100, 100, {"drop": n, "insert_failed": 0}) for n in (5, 9)]
     assert follow(CONNTRACK, full)[1].remedy == "enlarge it"
     assert follow(CONNTRACK, full)[0] == "wc"
+
+
+@pytest.mark.parametrize(
+    ("rate", "time_wait", "needed", "severity"),
+    [(500, 5, 31_000, "-"), (900, 5, 55_000, "w"), (2000, 5, 64_512, "w"), (300, 120, 37_000, "-")],
+)
+def test_resting_ports_count_and_warn_but_are_never_critical(rate, time_wait, needed, severity):
+    one_in_ten = [session(0, "TIME_WAIT", left) for left in range(time_wait)] * (rate // 10)
+    resting = with_resting_ports([*one_in_ten, *[session(0, "ESTABLISHED", 9)] * 100], 10)
+    readings = [Usage(1, 100_000, {"insert_failed": n}, ports(8).addresses, resting) for n in (0, 9)]
+    assert follow(PORTS, readings)[0] == severity * 2
+    assert readings[0].resources()[0]["used"] == needed
 
 
 def test_drops_beside_room_have_another_cause():
