@@ -106,8 +106,9 @@ class Judge:
         self._doubted_at: dict[ServiceState, float] = {}
         self._waiting: Mapping[Target, float] = {}
 
-    def configure(self, turn: Round, members: Members) -> None:
-        """Continue with these servers. The caller has ended all probes."""
+    def configure(self, turn: Round, members: Members, *, resumes: bool = True) -> None:
+        """Continue with these servers. The caller has ended all probes. If it `resumes`, a failed probe still
+        counts, but a peer has to accept anew: the new file may have caused a fault of this node."""
         self.members, hosts = members, members.hosts() if self._answers else ()
         self._cases = {target: case for target, case in self._cases.items() if members.of(target)}
         self.stuck = {target: each for target, each in self.stuck.items() if target in self._cases}
@@ -120,6 +121,8 @@ class Judge:
                 case.until = min(case.until, turn.now + PAUSE)
             if case.stage in (Stage.FAILED, Stage.PAUSED):
                 self._open[target] = set()
+            elif resumes and case.stage in (Stage.WITNESS, Stage.CONFIRM):
+                self._ask_peers(turn, target, case)
             else:
                 case.stage, case.fault = Stage.CLEAR, None
         judged = {server for target in self._open for _, server in members.of(target)}
@@ -210,13 +213,8 @@ class Judge:
 
     def _on_failure(self, turn: Round, target: Target, case: Case, fault: Reason) -> None:
         if case.stage is Stage.SUSPECT:
-            case.stage, case.fault = Stage.WITNESS, fault
-            case.since, case.probed_at = case.probed_at, turn.now
-            peers = self._sample_peers(target)
-            ports = self._sample(self.members.beside(target)) if fault is Reason.TIMEOUT else []
-            self._open[target] = set(peers)
-            for group in (peers, ports):
-                turn.probes += (self._probe(each, 1 + SYNS // len(group)) for each in group)
+            case.fault, case.since = fault, case.probed_at
+            self._ask_peers(turn, target, case)
         elif case.stage is Stage.CONFIRM:
             doubted_at = self._doubted_at.get(self._member(target)[0], -math.inf)
             if fault is Reason.REFUSED or turn.now - doubted_at > PAUSE:
@@ -225,6 +223,14 @@ class Judge:
                 self._acquit(turn, target)
         elif case.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
             case.fault = fault
+
+    def _ask_peers(self, turn: Round, target: Target, case: Case) -> None:
+        case.stage, case.probed_at = Stage.WITNESS, turn.now
+        peers = self._sample_peers(target)
+        ports = self._sample(self.members.beside(target)) if case.fault is Reason.TIMEOUT else []
+        self._open[target] = set(peers)
+        for group in (peers, ports):
+            turn.probes += (self._probe(each, 1 + SYNS // len(group)) for each in group)
 
     def _on_witness(self, turn: Round, target: Target, peer: Target, took: float) -> None:
         case = self._cases[target]

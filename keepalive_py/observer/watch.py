@@ -83,10 +83,10 @@ class Watch:
             if server.is_usable
         ]
 
-    def _begin_again(self, members: Members) -> None:
+    def _begin_again(self, members: Members, *, resumes: bool = True) -> None:
         self._prober.cancel()
         with self._round() as turn:
-            self._judge.configure(turn, members)
+            self._judge.configure(turn, members, resumes=resumes)
 
     def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
         if isinstance(verdict, Unknown):
@@ -97,7 +97,8 @@ class Watch:
                     self._judge.on_result(turn, target, verdict, took)
             except (KeepaliveError, OSError) as error:
                 self._probes.report(replace(UNEXAMINED, evidence=evidence_of(error)), lasts=PROBLEM_TIME)
-                self._begin_again(self.members)  # its examination would wait for this result
+                # Its examination would wait for this result, and a resumed one would meet the error at once.
+                self._begin_again(self.members, resumes=False)
 
     @contextlib.contextmanager
     def _round(self) -> Iterator[Round]:
