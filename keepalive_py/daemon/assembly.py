@@ -157,7 +157,7 @@ class Assembly:
                 capabilities, relay, tables, balancer.flow_expiry.reschedule_syns
             ),
             capabilities,
-            Pools(source.services, balancer.on_pools_changed, writer.wait_synced),
+            Pools(source.services, balancer.on_pools_changed, writer.wait_synced, balancer.check_again),
             access.count_refused,
         )
 

@@ -63,13 +63,15 @@ class Answer(NamedTuple):
 @dataclass(slots=True)
 class Round:
     """One call of the judge. The time and the counters go in, and the rest comes out. `moves` has the seconds
-    for which clients have waited at a target."""
+    for which clients have waited at a target. `recovered` are the servers that pass the probe again: their
+    checks may have met the same fault, and would keep them out for a whole delay_loop."""
 
     now: float
     counts: Callable[[Target], Counts]
     probes: list[Probe] = field(default_factory=list)
     events: dict[ServiceState, list[Event]] = field(default_factory=dict)
     moves: dict[Target, float] = field(default_factory=dict)
+    recovered: list[ServerState] = field(default_factory=list)
 
     def report(self, service: ServiceState, events: list[Event]) -> None:
         if events:
@@ -156,8 +158,11 @@ class Judge:
                 self._on_failure(turn, target, case, verdict.reason)
             elif isinstance(verdict, Passed) and case.stage is Stage.SUSPECT:
                 self._judge_by_clients(turn, target, case)
-            elif isinstance(verdict, Passed) or case.stage is not Stage.FAILED:
+            elif case.stage is not Stage.FAILED:
                 self._acquit(turn, target)
+            elif isinstance(verdict, Passed):
+                self._acquit(turn, target)
+                turn.recovered += (server for _, server in self.members.of(target))
         for suspect, peers in self._open.items() if isinstance(verdict, Passed) else ():
             if target in peers and self.members.of(suspect) and self.members.of(target):
                 self._on_witness(turn, suspect, target, took)
@@ -178,7 +183,7 @@ class Judge:
                 examined[target.host] += 1
                 if case.stage is Stage.WITNESS and self.members.of(target):
                     self._await_witness(turn, target, case)
-            elif turn.now >= case.until or not self._is_in_use(target):
+            elif turn.now >= case.until or not self._is_of_interest(target, case, turn.now):
                 self._acquit(turn, target)
             elif turn.now - case.probed_at >= min(max(REST, (turn.now - case.since) / BACK_OFF), PAUSE):
                 case.probed_at = turn.now
@@ -390,9 +395,15 @@ class Judge:
     def _is_ejected(self, target: Target) -> bool:
         return target in self._open and any(server.ejection for _, server in self.members.of(target))
 
-    def _is_in_use(self, target: Target) -> bool:
-        members = self.members.of(target)
-        return any(each.ejection or each.is_usable or target in self._waiting for _, each in members)
+    def _is_of_interest(self, target: Target, case: Case, now: float) -> bool:
+        """One that its check has taken out is probed for a while, unless the check brings it back."""
+        is_recent = case.stage is Stage.FAILED and now - case.since < MEMORY
+        return any(
+            each.since <= case.since
+            if each.is_usable
+            else each.ejection or target in self._waiting or (each.failed and is_recent)
+            for _, each in self.members.of(target)
+        )
 
     def _is_idle(self, turn: Round, target: Target, since: float) -> bool:
         """Return whether it may get clients, and has served none since then."""

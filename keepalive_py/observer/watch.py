@@ -38,6 +38,7 @@ class Pools(NamedTuple):
     services: Callable[[], Sequence[ServiceState]]
     on_change: Callable[[Sequence[ServiceState], Sequence[Event]], None]
     wait_synced: Callable[[], Awaitable[None]]
+    check_again: Callable[[ServerState], None] = lambda server: None
 
 
 class Watch:
@@ -111,6 +112,8 @@ class Watch:
             if turn.events:
                 events = [event for of_service in turn.events.values() for event in of_service]
                 self._pools.on_change(list(turn.events), events)
+            for server in turn.recovered:
+                self._pools.check_again(server)
             for probe in turn.probes:
                 self._prober.start(probe)
             for target, waited in turn.moves.items():

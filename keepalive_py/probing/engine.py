@@ -170,6 +170,18 @@ class Engine:
         if not subscription.suspended:
             self._run_in(subscription, 0.0)
 
+    def repeat(self, subscription: Subscription, *, has_failed: bool) -> None:
+        """Add a run: at once if the last one `has_failed`, or after the present one if that fails. No verdict
+        is lost, and a failure of the added run does not put off the next."""
+        job, now = subscription.job, self.clock()
+        if job is None or subscription.suspended:
+            return
+        if job.running and subscription.due <= now:  # otherwise it runs for another subscription
+            subscription.due_after_failure = now
+        elif has_failed:
+            subscription.due_after_failure = min(subscription.due, subscription.due_after_failure)
+            self.run_now(subscription)
+
     def _run_in(self, subscription: Subscription, seconds: float) -> None:
         if subscription.job is not None:
             subscription.due = self.clock() + seconds
@@ -285,15 +297,17 @@ class Engine:
             except Exception as error:  # it must not cancel the schedule or the other subscriptions
                 self.report_bug(error)
                 delay = subscription.check.delay_loop
-            if type(verdict) is Failed:
-                subscription.failures += 1
-                job.is_retry |= subscription.failures <= subscription.check.retry
-            elif type(verdict) is Passed:
-                subscription.failures = 0
             due = (started if is_child else ended) + delay
             if delay >= 1.0:
                 step = LONG_STEP if delay >= 2.0 else SHORT_STEP
                 due = round(due / step) * step
+            if type(verdict) is Failed:
+                subscription.failures += 1
+                job.is_retry |= subscription.failures <= subscription.check.retry
+                due = min(due, subscription.due_after_failure)
+            elif type(verdict) is Passed:
+                subscription.failures = 0
+            subscription.due_after_failure = NO_DEADLINE
             subscription.delay = delay if delay > 0.0 else 0.0
             subscription.due = due if due > ended else ended
             reports += 1

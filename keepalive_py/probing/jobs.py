@@ -49,15 +49,17 @@ def has_same_source(one: CheckConfig, other: CheckConfig) -> bool:
 
 
 class Subscription:
-    """One check of one real server. `due`: the time of its next verdict; `failures`: those in a row."""
+    """One check of one real server. `due`: the time of its next verdict; `failures`: those in a row.
+    `due_after_failure`: the latest time of the verdict after the next, if the next is a failure."""
 
-    __slots__ = ("check", "delay", "due", "failures", "job", "report", "suspended")
+    __slots__ = ("check", "delay", "due", "due_after_failure", "failures", "job", "report", "suspended")
 
     def __init__(self, job: Job, check: CheckConfig, report: Report, due: float) -> None:
         self.job: Job | None = job
         self.check = check
         self.report = report
         self.due = due
+        self.due_after_failure = NO_DEADLINE
         self.delay = check.delay_loop
         self.suspended = False
         self.failures = 0

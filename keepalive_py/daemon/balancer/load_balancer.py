@@ -51,7 +51,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Override
 from keepalive_py.health.reload import reload as reload_health
 from keepalive_py.health.report import report
-from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.twins import find_twins
 from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
@@ -316,6 +316,12 @@ class LoadBalancer:
                 self.writer.mark_dirty(self.index[service])
         self.health_store.mark_dirty(services)
         self.guards.watch(services)
+
+    def check_again(self, server: ServerState) -> None:
+        """Repeat the checks of a server that are down, or whose present run may take them down."""
+        for checker in server.checkers:
+            if subscription := self.probes.subscriptions.get(checker):
+                self.engine.repeat(subscription, has_failed=not checker.up)
 
     def on_override(self, overrides: Iterable[Override]) -> None:
         self._follow_overrides([self.services[index] for index in self.desired.find(overrides)])

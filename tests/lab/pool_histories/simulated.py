@@ -35,6 +35,7 @@ class Simulation:
         self.free_at, self.queues = defaultdict(float), defaultdict(list)
         self.counted, self.asked_at, self.completed_at = defaultdict(Counter), {}, {}
         self.answered, self.bound, self.moved_at, self.probes = set(), {}, defaultdict(float), {}
+        self.check_at, self.check_after_failure = {}, {}  # a check that runs is in no `check_at`
         self.judge = Judge(random.Random(history.seed).sample)
         self.ask(self.judge.configure, Members([self.service]))
 
@@ -52,7 +53,7 @@ class Simulation:
         for number in range(int(history.half_open * history.seconds)):
             self.later(number / history.half_open, self.send_syn, -1 - number, None, ())
         for server in sorted(self.servers):
-            self.later(chance.uniform(0, 5), self.check, server)
+            self.plan_check(server, chance.uniform(0, 5))
         for generation, at in enumerate(history.reloads, 1):
             self.later(at, self.reload, generation)
         self.poll()
@@ -117,7 +118,26 @@ class Simulation:
         if verdict is None:
             self.later(1, self.check, server, syns - 1)
         else:
-            self.later(report(self.servers[server].checkers[0], verdict, self.now)[0], self.check, server)
+            delay, _ = report(self.servers[server].checkers[0], verdict, self.now)
+            latest = max(0, self.check_after_failure.pop(server, math.inf) - self.now)
+            self.plan_check(server, delay if verdict is PASSED else min(delay, latest))
+
+    def plan_check(self, server, seconds):
+        self.check_at[server] = self.now + seconds
+        self.later(seconds, self.begin_check, server)
+
+    def begin_check(self, server):
+        if self.check_at.get(server) == self.now:
+            del self.check_at[server]
+            self.check(server)
+
+    def check_again(self, server):
+        """As `Engine.repeat`."""
+        if server not in self.check_at:
+            self.check_after_failure[server] = self.now
+        elif not self.servers[server].checkers[0].up:
+            self.check_after_failure[server] = self.check_at[server]
+            self.plan_check(server, 0)
 
     def reload(self, generation):
         services, _ = reload([self.service], self.config(generation), self.now)
@@ -137,6 +157,9 @@ class Simulation:
         method(turn := Round(self.now, self.counts), *arguments)
         for target in turn.moves:
             self.moved_at[self.server_of[target]] = self.now
+        for server, state in self.servers.items() if turn.recovered else ():
+            if state in turn.recovered:
+                self.check_again(server)
         for probe in turn.probes:
             if probe.grace is not None or probe.target not in self.probes:
                 self.probes[probe.target] = probe

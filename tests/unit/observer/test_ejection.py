@@ -102,6 +102,35 @@ async def test_an_ejected_server_returns_when_it_is_the_last_or_observing_ends(m
     assert (await serving(lb), problems(lb)) == ({A, B}, set())
 
 
+async def take_out_by_both(mock_daemon):
+    """Its check would run again only after minutes."""
+    lb = await mock_daemon(pool([A, B], "delay_loop 300").replace("delay_loop 1\n", ""))
+    lb.fail_clients(A)
+    assert await serving(lb) == {B}
+    lb.fail(A)
+    await lb.check_now(A)
+    assert (await serving(lb, 20), problems(lb) & {"server_ejected"}) == ({B}, set())
+    return lb
+
+
+@pytest.mark.parametrize("passes", [True, False])
+async def test_a_passed_probe_repeats_the_check_which_decides(mock_daemon, passes):
+    lb = await take_out_by_both(mock_daemon)
+    lb.recover_clients(A)
+    if passes:
+        lb.recover(A)
+    assert await serving(lb, 2) == ({A, B} if passes else {B})
+
+
+async def test_a_server_that_its_check_brings_back_first_is_not_ejected_again(mock_daemon):
+    lb = await take_out_by_both(mock_daemon)
+    lb.recover_clients(A)
+    lb.recover(A)
+    await lb.check_now(A)
+    assert await serving(lb, 5) == {A, B}
+    assert sum(event.kind == "server_ejected" for event in lb.events) == 1
+
+
 @pytest.mark.parametrize(("reason", "meanwhile"), [("refused", B), ("timeout", A)])
 async def test_only_a_fault_that_lasts_is_a_failover(mock_daemon, reason, meanwhile):
     lb = await mock_daemon(pool([A], "backup_real_server 10.0.0.2 80 {\n}", "failover_up /bin/promote"))

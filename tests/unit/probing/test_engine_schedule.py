@@ -192,6 +192,33 @@ def test_run_now_does_not_wait_for_the_interval(virtual: Virtual) -> None:
     assert v.times("a") == pytest.approx([5.0], abs=0.02)
 
 
+def test_a_repeated_run_that_fails_does_not_put_off_the_next(virtual: Virtual) -> None:
+    v = virtual()
+    down, up = v.listen("down", failing, every=10.0), v.listen("up", instant, every=10.0)
+    v.loop.run(4.0)
+    v.engine.repeat(down, has_failed=True)
+    v.engine.repeat(up, has_failed=False)
+    v.loop.run(17.0)
+
+    assert v.times("down") == pytest.approx([0, 4, 10, 20], abs=0.1)
+    assert v.times("up") == pytest.approx([0, 10, 20], abs=0.1)
+
+
+@pytest.mark.parametrize(("verdict", "times"), [(PASSED, [0, 12]), (Failed(Reason.TIMEOUT), [0, 2, 14])])
+def test_a_run_under_way_counts_and_is_repeated_if_it_fails(virtual: Virtual, verdict, times) -> None:
+    def slow() -> Probe:
+        yield from lasting(2.0)()
+        return verdict
+
+    v = virtual()
+    subscription = v.listen("a", slow, every=10.0)
+    v.loop.run(1.5)
+    v.engine.repeat(subscription, has_failed=False)
+    v.loop.run(16.0)
+
+    assert v.times("a") == pytest.approx(times, abs=0.2)
+
+
 def test_run_now_does_not_wake_a_suspended_one(virtual: Virtual) -> None:
     v = virtual()
     subscription = v.listen("a", instant, first_in=1.0)
