@@ -24,8 +24,9 @@ BY_CLIENT: Final = ("sh", "mh", "dh")  # with these schedulers both nodes choose
 TRACK_REMEDY: Final = "start the application, and track it with a vrrp_script"
 GATEWAY_REMEDY: Final = "if it is a gateway, add `expected_problem vrrp_no_listener`"
 LOOP_REMEDY: Final = (
-    "balance only as master: add the virtual server in notify_master and remove it in notify_backup, or"
-    " balance a firewall mark that the other node's packets do not get"
+    "use `lvs_sched mh` with the same servers on both nodes, so that they choose alike; or balance only as"
+    " master: add the virtual server in notify_master and remove it in notify_backup; or balance a firewall"
+    " mark that the other node's packets do not get"
 )
 
 
