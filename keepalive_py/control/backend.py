@@ -44,6 +44,9 @@ class Backend(Protocol):
     def vrrp(self) -> Json:
         """Return the VRRP instances and groups."""
 
+    def handshakes(self) -> Json:
+        """Return what the diagnosis remembers of the connections of clients."""
+
     async def listing(self, resource: str, query: Mapping[str, Any]) -> list[bytes]:
         """Return the snapshot, overview, services, servers or checks as JSON in chunks. `query` selects by
         service, server and state (see `daemon.status.selection`)."""

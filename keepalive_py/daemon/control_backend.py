@@ -46,6 +46,7 @@ from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capacity.component import Capacity
 from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.dataplane.session_rules.component import SessionRules
+from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
@@ -135,6 +136,9 @@ class ControlBackend:
             "config_files": list(self._context.config.files),
             "config_source": self.config_source,
         }
+
+    def handshakes(self) -> Json:
+        return self._components.get(Diagnosis).handshakes().as_json()
 
     def cluster(self) -> Json:
         status = dict(self._components.status()[ClusterComponent.name])

@@ -24,6 +24,7 @@ from keepalive_py.diagnosis.blockers import Conditions, is_shared
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
+from keepalive_py.diagnosis.handshakes import Handshakes, RecentClients
 from keepalive_py.diagnosis.host import local_programs, unforwarded_packets, without_default_route
 from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
 from keepalive_py.diagnosis.refusals import Refusals
@@ -88,7 +89,7 @@ class Diagnosis(Component):
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._served: Served | None = None  # from the first suspicion on
-        self._tracker = HalfOpenTracker()
+        self._tracker, self._clients = HalfOpenTracker(), RecentClients()
         self._refusals, self._counters_due = Refusals(self._dataplane.name), 0.0
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._unforwarded: dict[Family, int] = {}  # the counters when forwarding was first found off
@@ -132,6 +133,10 @@ class Diagnosis(Component):
 
     def problems(self) -> list[Problem]:
         return self._settings
+
+    def handshakes(self) -> Handshakes:
+        completed = self._clients.sessions(time.monotonic())
+        return Handshakes(completed, self._tracker.stuck, self._tracker.overtaken)
 
     @property
     def _missing(self) -> str:
@@ -275,6 +280,7 @@ class Diagnosis(Component):
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
             self._tracker.update(sample := read_sample(self._dataplane.name))
+            self._clients.update(sample, time.monotonic())
             if self._served is not None:
                 self._served.update(sample, time.monotonic())
             if sample and self._conditions is not None and self._conditions.forwarding_off:

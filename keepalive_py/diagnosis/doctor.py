@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -32,7 +32,9 @@ from keepalive_py.diagnosis.half_open import (
     UNPROVEN,
     HalfOpenTracker,
     read_sample,
+    target_of,
 )
+from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
 from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.owners import questions, second_owners
@@ -52,21 +54,23 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import CONNECTIONS
 from keepalive_py.sessions.model import Session
-from keepalive_py.sessions.port_usage import CLOSED_TIME, USUAL_TIME_WAIT
 
 MAX_PROBED: Final = 128  # real servers of one run
 MAX_WATCHED: Final = 16  # services of one run
 TRACKED_CONNECTIONS: Final = "net/netfilter/nf_conntrack_count"
 SAMPLE_GAP: Final = 1.0  # s after which a handshake counts as stuck
+SAMPLE_INTERVAL: Final = 2.0  # s while it watches; less than a closed connection lasts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonView:
-    """What a running daemon says. `toa_trouble` None: it does not insert client addresses."""
+    """What a running daemon says. `toa_trouble` None: it does not insert client addresses.
+    `handshakes` asks it for these; None: it does not tell."""
 
     dataplane: str
     problems: Sequence[Problem] = ()
     toa_trouble: str | None = None
+    handshakes: Callable[[], Mapping[str, Any] | None] = lambda: None
 
 
 @dataclass(slots=True)
@@ -98,6 +102,11 @@ class Doctor:
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
         self._earlier: set[object] | None = None  # the connections from before this run; None: too many
+        self._tracker, self._sampled_at = HalfOpenTracker(), 0.0
+        self._completed: dict[object, Session] = {}  # in any sample of this run, or known to the daemon
+        self._new: dict[object, Session] = {}  # those of them that have begun during this run
+        self._stuck: list[Session] = []
+        self._unordered: set[object] = set()  # half-open ones whose start nobody has seen
 
     def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
         """`only` selects among the addresses of groups; port 0 is any. Raises KeepaliveError, OSError."""
@@ -185,6 +194,7 @@ class Doctor:
         with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
             if self._table and _fits_in_sample(self._dataplane):
                 self._earlier = {each[:5] for each in read_sample(self._dataplane, copies_too=True)}
+        self._unordered = {each[:5] for each in self._observe(is_baseline=True) if each.state in HALF_OPEN}
         sightings = self._watch(checks, examined)
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
@@ -197,13 +207,17 @@ class Doctor:
                 report.findings.append(untested(Step.SERVER, note))
             paths.append(list(self._paths(checks, service, service.servers[:budget])))
             budget -= min(budget, len(service.servers))
-        tracker, sample = self._probe(checks, examined, paths)
-        programs, by_address = local_programs(), _by_address(sample)
+        sample = self._probe(checks, examined, paths)
+        programs, by_address = local_programs(), _by_address([*sample, *self._completed.values()])
         # Only conntrack lists the source that another NAT has given.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
         differences = Differences(checks, self._lists)
-        half_open = {each[:5] for each in tracker.stuck}
+        # A completed connection may be the later one.
+        working = set(map(target_of, self._completed.values()))
+        half_open = [
+            each for each in self._stuck if each[:5] not in self._unordered or target_of(each) not in working
+        ]
         for service, report in examined:
             address, seen = service.address, sightings.get(service.key, [])
             clients = [self._client] if self._client else [each.client for each in seen]
@@ -212,12 +226,12 @@ class Doctor:
             packed = address.packed if address else None
             sessions = list(_sessions_of(service, by_address.get(packed, [])))
             served = {ip_address(each.client) for each, _ in sessions if each.state not in UNPROVEN}
-            stuck = [(ip_address(each.client), server) for each, server in sessions if each[:5] in half_open]
+            stuck = [(ip_address(each.client), server) for each, server in _sessions_of(service, half_open)]
             if not seen:
                 with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall has it
                     translations = _sessions_of(service, tracked.get(packed, []))
                     report.findings += suspects(checks, service, translations, has_served=bool(served))
-            has_new = not self._client and any(self._has_just_completed(each) for each, _ in sessions)
+            has_new = not self._client and any(_sessions_of(service, self._new.values()))
             report.is_seen = has_new or any(each.is_complete for each in seen)
             is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
             is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
@@ -230,12 +244,6 @@ class Doctor:
             report.findings += [failed(Step.FIREWALL, each) for each in differences.of(service)]
             if barred and not report.is_seen:  # beside clients that are served, the list does its job
                 report.findings.append(self._barred(service, *next(iter(barred.items()))))
-
-    def _has_just_completed(self, session: Session) -> bool:
-        """An older connection says nothing about the rules and routes of now."""
-        return (
-            self._earlier is not None and session[:5] not in self._earlier and session.state not in UNPROVEN
-        )
 
     def _barred(self, service: Service, client: Address, why: str) -> Finding:
         what, remedy = f"an access list bars the client {client}", "if it is to be served, change the list"
@@ -256,7 +264,7 @@ class Doctor:
             if services and self._wait:
                 drops, keys = rp_filter_drops(), [service.key for service in services]
                 tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
-                for each in watch(tracer, services, self._wait, self._timeout):
+                for each in watch(tracer, services, self._wait, self._timeout, self._observe_if_due):
                     seen.setdefault(each.service.key, []).append(
                         (each, TraceChecks(checks, each, drops).judge())
                     )
@@ -331,18 +339,18 @@ class Doctor:
         checks: NodeChecks,
         examined: Sequence[tuple[Service, Report]],
         of_services: Sequence[list[Path]],
-    ) -> tuple[HalfOpenTracker, list[Session]]:
+    ) -> list[Session]:
         """Add the findings of the probes, and return the connections."""
         paths = [path for of_service in of_services for path in of_service]
-        tracker, first = HalfOpenTracker(), self._sample()
-        tracker.update(first, is_baseline=True)
+        first = self._observe()
         try:
             prober = Prober()
         except OSError as error:
             self._result.gaps.append(f"cannot send probes: {error.strerror}; run this as root")
             for _, report in examined:
                 report.findings.append(untested(Step.SERVER, "no probe could be sent"))
-            return tracker, first
+            self._ask_daemon()
+            return first
         with contextlib.closing(prober):
             began = time.monotonic()
             probed = (of_service[0].service for of_service in of_services if of_service)
@@ -355,16 +363,42 @@ class Doctor:
             has_tunnels = any(path.method is Forwarding.TUN for path in paths)
             if any(has_tunnels or session.state in HALF_OPEN for session in first):
                 prober.listen(began + SAMPLE_GAP - time.monotonic())
-        last = self._sample()
-        tracker.update(last)
+        last = self._observe()
+        self._stuck = self._tracker.stuck
+        self._ask_daemon()
         for (service, report), of_service in zip(examined, of_services, strict=True):
             if of_service:
                 report.findings += second_owners(checks.host, service, prober, neighbours, checks.managed)
             for path in of_service:
                 report.findings += path.findings(prober)
             if of_service and not report.has_failed:  # which would explain any connection that is stuck
-                report.findings += self._connections(prober, of_service, tracker, last)
-        return tracker, last
+                report.findings += self._connections(prober, of_service, last)
+        return last
+
+    # ------------------------------------------------------------ the connections
+
+    def _observe(self, *, is_baseline: bool = False) -> list[Session]:
+        """Return a sample, and keep what it proves."""
+        sample, self._sampled_at = self._sample(), time.monotonic()
+        self._tracker.update(sample, is_baseline=is_baseline)
+        found = [each for each in sample if each.state not in UNPROVEN]
+        if self._earlier is not None:  # an older connection says nothing about the rules and routes of now
+            self._new.update((each[:5], each) for each in found if each[:5] not in self._earlier)
+        self._completed.update((each[:5], each) for each in found)
+        return sample
+
+    def _observe_if_due(self) -> None:
+        if self._earlier is not None and time.monotonic() >= self._sampled_at + SAMPLE_INTERVAL:
+            self._observe()
+
+    def _ask_daemon(self) -> None:
+        """Only the daemon knows who was served before this run, and in which order connections came."""
+        if reply := self._daemon and self._daemon.handshakes():
+            known = Handshakes.from_json(reply)
+            overtaken = {each[:5] for each in known.overtaken}
+            self._completed.update((each[:5], each) for each in known.completed)
+            self._stuck = [each for each in self._stuck if each[:5] not in overtaken]
+            self._unordered -= {each[:5] for each in known.stuck}
 
     def _sample(self, dataplane: str = "") -> list[Session]:
         try:
@@ -374,19 +408,19 @@ class Doctor:
             return []
 
     def _connections(
-        self, prober: Prober, paths: Sequence[Path], tracker: HalfOpenTracker, sample: Sequence[Session]
+        self, prober: Prober, paths: Sequence[Path], sample: Sequence[Session]
     ) -> Iterator[Finding]:
+        is_stray = len(list(_sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
         for path in paths:
             own = replace(path.service, servers=(path.server,))
-            stuck = [each for each, _ in _sessions_of(own, tracker.stuck)]
-            sessions = [each for each, _ in _sessions_of(own, sample)]
-            states = [each.state for each in sessions]
-            completed = sum(_weight(each) for each in sessions if each.state not in UNPROVEN)
-            has_new = any(self._has_just_completed(each) for each, _ in _sessions_of(own, sample))
-            if finding := path.way_back(prober, stuck, completed, has_new=has_new):
+            has_served = any(_sessions_of(own, self._completed.values()))
+            has_new = any(_sessions_of(own, self._new.values()))
+            stuck = [] if is_stray and has_served else [each for each, _ in _sessions_of(own, self._stuck)]
+            if finding := path.way_back(prober, stuck, has_served=has_served, has_new=has_new):
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
                 counters = self._counters.get(path.service.table_key)
+                states = [each.state for each, _ in _sessions_of(own, sample)]
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
 
@@ -404,12 +438,6 @@ def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:
     for session in sessions:
         groups.setdefault(session.virtual, []).append(session)
     return groups
-
-
-def _weight(session: Session) -> int:
-    """A closed connection that lasts only seconds stands for all those that a half-open one has outlasted."""
-    is_brief = session.state == "TIME_WAIT" and session.timeout <= CLOSED_TIME
-    return USUAL_TIME_WAIT // CLOSED_TIME if is_brief else 1
 
 
 def _sessions_of(service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass, replace
-from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed
+from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed, problems_of
 from keepalive_py.diagnosis.services import Server, Service
 from keepalive_py.diagnosis.trace_checks import Sighting
 from keepalive_py.net import Address
@@ -27,7 +27,7 @@ CAUSES: Final = frozenset((
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """`served`: the clients of the completed connections in the table. `stuck`: clients and servers of the
+    """`served`: the clients that have recently completed a connection. `stuck`: clients and servers of the
     half-open ones. `is_named`: the operator has named the client. `may_be_unused`: the service may have no
     clients on other hosts."""
 
@@ -37,10 +37,11 @@ class Evidence:
     is_named: bool = False
     may_be_unused: bool = False
 
-    def is_real(self, client: Address) -> bool:
-        """Return whether a client that does not answer counts. A SYN can have a false source."""
+    def is_real(self, client: Address, *, is_answered: bool = False) -> bool:
+        """Return whether a client that does not go on counts. A SYN can have a false source. That explains
+        all if the SYN `is_answered`, so then the client has to be known."""
         known = {*self.served, *(each.client for each in self.sightings if each.is_complete)}
-        return self.is_named or not known or client in known
+        return self.is_named or client in known or not (known or is_answered)
 
     def fails(self, sighting: Sighting) -> bool:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
@@ -48,7 +49,7 @@ class Evidence:
             return False
         kind = sighting.failure.problem.kind  # a client whose data is lost has proven its address
         if kind == "answers_lost" or not (sighting.is_located or kind == "data_unacknowledged"):
-            return self.is_real(sighting.client)
+            return self.is_real(sighting.client, is_answered=kind == "answers_lost")
         working = [each for each in self.sightings if each.is_complete]
         is_server_lost = sighting.server is not None and all(
             each.server != sighting.server for each in working
@@ -64,7 +65,9 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
     complete = [each for each in evidence.sightings if each.is_complete]
     failing = {name(each.server) for each in failures}
     working = {name(server) for each in complete for server in (each.server, None)} - failing
-    failing |= {name(server) for client, server in evidence.stuck if evidence.is_real(client)} - working
+    answering = {each.where for each in problems_of(inferred) if each.kind == "answers_lost"}
+    stuck = ((client, name(server)) for client, server in evidence.stuck)
+    failing |= {at for client, at in stuck if evidence.is_real(client, is_answered=at in answering)} - working
     kept = [each for each in inferred if not _is_refuted(each, working)]
     is_shut = any(_is_critical(each) and each.step in CERTAIN for each in kept)
     if is_shut and not complete and not evidence.may_be_unused:

@@ -59,12 +59,14 @@ class HalfOpenTracker:
     """Compares samples that are at least a second apart.
 
     `stuck` are the connections that were half open in the last two, and since whose start their server has
-    completed none. `completed` counts those of the last sample that prove a handshake. Since the sample
-    before, the targets in `progressing` have got such a connection or a half open one, and those in `reset`
-    one that is closed."""
+    completed none; for those in `overtaken` it has. One that appears together with a completed one is in
+    neither. `completed` counts those of the last sample that prove a handshake. Since the sample before, the
+    targets in `progressing` have got such a connection or a half open one, and those in `reset` one that is
+    closed."""
 
     def __init__(self) -> None:
         self.stuck: list[Session] = []
+        self.overtaken: list[Session] = []
         self.completed = Counter[Target]()
         self.progressing: set[Target] = set()
         self.reset: set[Target] = set()
@@ -91,6 +93,12 @@ class HalfOpenTracker:
         }
         self.stuck = [
             each for name, each in half_open.items() if before.get(name) and name not in self._excused
+        ]
+        overtaken = {each[:5] for each in self.overtaken}
+        self.overtaken = [
+            each
+            for name, each in half_open.items()
+            if name in overtaken or (before.get(name) and target_of(each) in working)
         ]
         self.completed = Counter(others.values())
         self._was_half_open = {name: name in half_open for name in sessions}

@@ -283,10 +283,10 @@ class Path:
     # ------------------------------------------------------------ the connections of clients
 
     def way_back(
-        self, prober: Prober, stuck: Sequence[Session], completed: int, *, has_new: bool
+        self, prober: Prober, stuck: Sequence[Session], *, has_served: bool, has_new: bool
     ) -> Finding | None:
-        """Judge by the connections to this server: those stuck half open, and the number of the others.
-        `has_new`: one of those has begun during this run."""
+        """Judge by the connections to this server: `stuck` are half open, and no later one is known to have
+        completed. `has_served`: one has completed recently. `has_new`: it has begun during this run."""
         direct, outside, vip = (
             prober.answer(self.direct),
             prober.answer(self._from_outside),
@@ -295,11 +295,11 @@ class Path:
         is_detour = (
             outside.has_arrived and not self.route.gateway and direct.sender not in (None, outside.sender)
         )
-        if stuck and len(stuck) >= completed:
+        if stuck:
             return self._half_open(stuck)
         if has_new or (outside.has_arrived and not is_detour):
             return passed(Step.WAY_BACK, "the answers of the servers come back")
-        if not completed and (is_detour or (outside.kind is Kind.SILENT and direct.has_arrived)):
+        if not has_served and (is_detour or (outside.kind is Kind.SILENT and direct.has_arrived)):
             how = "through another router" if is_detour else "not"
             return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
         if self.method is Forwarding.FNAT:

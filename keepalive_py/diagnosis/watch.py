@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
@@ -76,13 +76,16 @@ class Connection:
         return None
 
 
-def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: float) -> list[Connection]:
+def watch(
+    tracer: Tracer, services: Sequence[Service], wait: float, timeout: float, meanwhile: Callable[[], None]
+) -> list[Connection]:
     """Wait up to `wait` seconds for a client of each service, then up to `timeout` for the answers, and
-    twice as long while data is being repeated."""
+    twice as long while data is being repeated. `meanwhile` is called after each reading."""
     with contextlib.closing(tracer):
         end, seen = time.monotonic() + wait, list[Connection]()
         while tracer.is_complete and (now := time.monotonic()) < end:
             tracer.read(0.1)
+            meanwhile()
             seen = connections(tracer.traces.all, services)
             if len({each.service.key for each in seen}) == len(services):
                 end = min(end, now + WINDOW)
@@ -93,6 +96,7 @@ def watch(tracer: Tracer, services: Sequence[Service], wait: float, timeout: flo
             if time.monotonic() >= end + timeout * is_repeating:
                 break
             tracer.read(0.1)
+            meanwhile()
             seen = connections(tracer.traces.all, services)[: len(seen)]
         tracer.finish()
     seen = connections(tracer.traces.all, services)

@@ -264,8 +264,6 @@ class Pair(Site):
 @contextlib.contextmanager
 def running(directory: Path, setup: Setup) -> Iterator[Pair]:
     with contextlib.closing(Pair(directory, setup)) as pair:
-        # These clients come before the doctor, which knows of them only while their entries last.
-        pair.node.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 121)
         pair.start_both()
         yield pair
 

@@ -16,8 +16,10 @@ from lab.site import doctor, outcomes
 from lab.visitors import request, visiting
 from strategies import loaded
 
+from keepalive_py.cli.client import Client
 from keepalive_py.cli.ctl import main
 from keepalive_py.diagnosis import component
+from keepalive_py.diagnosis.half_open import read_sample
 from keepalive_py.diagnosis.host import sysctl_command
 from keepalive_py.kernel import nft_tracer
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS
@@ -60,6 +62,51 @@ def test_a_lost_return_route_is_shown_and_explained(chain, capsys):
 
 def examine(chain, *words):
     return doctor(chain.node, "--control", str(chain.daemon.control), *words)
+
+
+def entries(chain, state):
+    return [each.state for each in chain.node.call(read_sample, "nftables")].count(state)
+
+
+def test_the_order_of_handshakes_decides_and_not_their_number(chain):
+    chain.run(service(method="NAT", weights={"a": 1}))
+    earlier = [chain.connect() for _ in range(12)]
+    route = {"dst": "10.1.0.0/24", "type": "blackhole"}
+    chain.back.request("route", "add", **route)
+    with visiting(lambda: request(chain.client, VIP[4])):
+        eventually(lambda: "half_open" in chain.problems(), within=50, what=chain.daemon.tail)
+    assert entries(chain, "ESTABLISHED") == len(earlier)
+    result = examine(chain)
+    assert (result["state"], result["cause"]["kind"]) == ("critical", "no_return_route")
+    alone = doctor(chain.node, "--control", "/nonexistent", "-f", str(chain.daemon.config))
+    assert (alone["state"], outcomes(alone)["way back"]) == ("warning", "warning")
+
+    chain.back.request("route", "del", **route)
+    assert request(chain.client, VIP[4])
+    eventually(lambda: "half_open" not in chain.problems(), within=50, what=chain.daemon.tail)
+    assert examine(chain)["state"] == "unknown"
+
+
+def test_lost_answers_are_critical_only_for_a_client_that_was_served(chain):
+    chain.node.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
+    chain.run(service(weights={"a": 1}))
+    (forged,) = chain.add_clients(4, [9])
+    chain.front.request("route", "add", dst=f"{forged}/32", type="blackhole")
+    with visiting(lambda: request(chain.client, VIP[4], source=forged)):
+        result = examine(chain, "--wait", "30")
+    assert (result["state"], result["cause"]["kind"]) == ("warning", "answers_lost")
+
+    def is_remembered():
+        return request(chain.client, VIP[4]) and CLIENT[4] in str(
+            Client(str(chain.daemon.control)).get("/v1/handshakes")["completed"]
+        )
+
+    eventually(is_remembered, within=50, what="the client", every=0.5)
+    eventually(lambda: not entries(chain, "TIME_WAIT"), within=50, what="the end of its entries", every=0.2)
+    chain.front.request("route", "add", dst=f"{CLIENT[4]}/32", type="blackhole")
+    with visiting(lambda: request(chain.client, VIP[4])):
+        result = examine(chain, "--wait", "30")
+    assert (result["state"], result["cause"]["kind"]) == ("critical", "answers_lost")
 
 
 def tables(chain):

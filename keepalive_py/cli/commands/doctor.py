@@ -176,6 +176,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
             dataplane=str(status["table"]["dataplane"]),
             problems=known,
             toa_trouble=toa["trouble"] if toa else None,
+            handshakes=lambda: daemon_status(args.control, "/v1/handshakes")[0],
         )
     options = source_of(args, status)
     loaded = read(options)

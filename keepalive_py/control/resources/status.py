@@ -18,6 +18,10 @@ async def vrrp(call: Call) -> Response:
     return call.host.vrrp()
 
 
+async def handshakes(call: Call) -> Response:
+    return call.host.handshakes()
+
+
 async def live(_call: Call) -> Response:
     """Respond, which proves that the event loop runs."""
     return {"live": True}
@@ -56,6 +60,15 @@ STATUS: Final = (
         answer="State, reason, master, next timer, faults and counters of each instance; the sync groups.",
         role=Role.READER,
         handler=vrrp,
+    ),
+    Resource(
+        method="GET",
+        path="/v1/handshakes",
+        summary="Return what the daemon remembers of TCP clients, for the doctor.",
+        answer="Recent connections that were `completed`, and half-open ones, `stuck` or `overtaken`.",
+        role=Role.OPERATOR,
+        handler=handshakes,
+        fresh=True,
     ),
     Resource(
         method="GET",

@@ -1,5 +1,6 @@
 """The pure parts of the diagnosis. The suites with a kernel have the real packets and rules."""
 
+import json
 import struct
 from ipaddress import ip_address
 
@@ -10,7 +11,8 @@ from hypothesis import strategies as st
 from keepalive_py.config.model import Tunnel, TunnelChecksum, TunnelType
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.diagnosis import firewall
-from keepalive_py.diagnosis.half_open import HalfOpenTracker
+from keepalive_py.diagnosis.half_open import SAMPLE_SIZE, HalfOpenTracker
+from keepalive_py.diagnosis.handshakes import MEMORY_TIME, Handshakes, RecentClients
 from keepalive_py.diagnosis.mtu import are_mostly_too_big
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged
@@ -55,6 +57,40 @@ def test_connections_that_are_stuck(samples, stuck):
     for text in samples:
         tracker.update(sample(text))
     assert [session.client_port for session in tracker.stuck] == stuck
+
+
+@pytest.mark.parametrize(
+    ("samples", "overtaken"),
+    [
+        (["a1?", "a1? a2", "a1?"], [1]),  # also when the closed one has gone
+        (["", "a1? a2", "a1? a2"], []),  # either may be the first
+        (["a1? a2", "a1? a2 a3"], [1]),
+        (["a1", "a1 a2?", "a1 a2?"], []),
+        (["a1?", "a1? b2"], []),
+    ],
+)
+def test_only_a_later_handshake_overtakes(samples, overtaken):
+    tracker = HalfOpenTracker()
+    for text in samples:
+        tracker.update(sample(text))
+    assert [session.client_port for session in tracker.overtaken] == overtaken
+
+
+def test_clients_are_remembered_for_a_time_and_up_to_a_number():
+    clients, (served, waiting) = RecentClients(), sample("a1 b2?")
+    clients.update([served, waiting], 0)
+    clients.update([], 10)
+    assert (clients.sessions(MEMORY_TIME - 1), clients.sessions(MEMORY_TIME)) == ([served], [])
+    many = [served._replace(client=number.to_bytes(4)) for number in range(SAMPLE_SIZE)]
+    clients.update(many, 20)
+    assert clients.sessions(20) == many
+
+
+@pytest.mark.parametrize("address", [bytes(range(4)), bytes(range(16))])
+def test_handshakes_survive_json(address):
+    fullnat = Session(6, address, 1, address[::-1], 2, address, 3, address, 4, "TIME_WAIT", 0)
+    known = Handshakes([fullnat], [fullnat._replace(local=b"", local_port=0, state="SYN_SENT")], [])
+    assert Handshakes.from_json(json.loads(json.dumps(known.as_json()))) == known
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,59 @@
+"""What the daemon remembers for the doctor, as conntrack forgets a closed connection in seconds. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from keepalive_py.diagnosis.half_open import SAMPLE_SIZE, UNPROVEN, Target, target_of
+from keepalive_py.net import Protocol
+from keepalive_py.sessions.model import Session, parse_end, show_end
+
+MEMORY_TIME: Final = 120.0  # s
+
+
+class Handshakes(NamedTuple):
+    """`completed`: a recent connection of each client with each server. `stuck` and `overtaken` are
+    half-open ones, as `HalfOpenTracker` sorts them."""
+
+    completed: Sequence[Session] = ()
+    stuck: Sequence[Session] = ()
+    overtaken: Sequence[Session] = ()
+
+    def as_json(self) -> dict[str, Any]:
+        return {name: list(map(_as_row, sessions)) for name, sessions in self._asdict().items()}
+
+    @classmethod
+    def from_json(cls, reply: Mapping[str, Any]) -> Handshakes:
+        return cls(*(list(map(_from_row, reply[name])) for name in cls._fields))
+
+
+class RecentClients:
+    """Keeps as many as a sample has, and forgets the oldest first."""
+
+    def __init__(self) -> None:
+        self._latest: dict[tuple[bytes, Target], tuple[Session, float]] = {}
+
+    def update(self, sample: Iterable[Session], now: float) -> None:
+        new = {(each.client, target_of(each)): (each, now) for each in sample if each.state not in UNPROVEN}
+        older = [item for item in self._latest.items() if item[0] not in new]
+        self._latest = dict([*older, *new.items()][-SAMPLE_SIZE:])
+
+    def sessions(self, now: float) -> list[Session]:
+        return [session for session, at in self._latest.values() if now - at < MEMORY_TIME]
+
+
+def _as_row(session: Session) -> dict[str, str]:
+    return {
+        "client": show_end(session.client, session.client_port),
+        "virtual": show_end(session.virtual, session.virtual_port),
+        "local": show_end(session.local, session.local_port) if session.local else "",
+        "server": show_end(session.server, session.server_port),
+        "state": session.state,
+    }
+
+
+def _from_row(row: Mapping[str, str]) -> Session:
+    client, virtual, server = (parse_end(row[name]) for name in ("client", "virtual", "server"))
+    local = parse_end(row["local"]) if row["local"] else (b"", 0)
+    return Session(Protocol.TCP, *client, *virtual, *local, *server, row["state"], 0)
