@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
 from collections import defaultdict
@@ -34,7 +33,7 @@ from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import own_inodes
-from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, Fitness
 from keepalive_py.node.component import Node
@@ -43,7 +42,6 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.switch_interval import short_switch_interval
 
 __all__ = ["Diagnosis", "DiagnosisSource"]
 
@@ -163,12 +161,7 @@ class Diagnosis(Component):
             self._looks[subject].start(attempt, failure, every=lambda: pause, is_due=False)
 
     async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
-        def timed() -> tuple[T, float]:
-            began = time.thread_time()
-            return work(), time.thread_time() - began
-
-        with short_switch_interval():
-            return await asyncio.to_thread(run_in, self._config.global_defs.net_namespace_ipvs, timed)
+        return await timed_in_thread(self._config.global_defs.net_namespace_ipvs, work)
 
     def _set_problems(self, subject: str, problems: list[Problem]) -> None:
         self._found[subject].set(problems)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import time
 from collections.abc import Callable
@@ -20,12 +19,11 @@ from keepalive_py.dataplane.capacity.problems import Shortage
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.interface import Dataplane
-from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.plan.desired import local_addresses
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, PORTS_WARNING_RATIO
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.switch_interval import short_switch_interval
 
 T = TypeVar("T")
 
@@ -110,14 +108,7 @@ class Capacity(Component):
         }
 
     async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
-        """Return the result, and the processor time that it took."""
-
-        def timed() -> tuple[T, float]:
-            began = time.thread_time()
-            return work(), time.thread_time() - began
-
-        with short_switch_interval():
-            return await asyncio.to_thread(run_in, self._config.global_defs.net_namespace_ipvs, timed)
+        return await timed_in_thread(self._config.global_defs.net_namespace_ipvs, work)
 
     async def _check(self) -> list[Problem]:
         usage, obstacle = Usage(), ""
