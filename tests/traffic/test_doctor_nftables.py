@@ -70,7 +70,7 @@ def entries(chain, state):
 
 def test_the_order_of_handshakes_decides_and_not_their_number(chain):
     chain.run(service(method="NAT", weights={"a": 1}))
-    earlier = [chain.connect() for _ in range(12)]
+    earlier = [chain.connect() for _ in range(100)]
     route = {"dst": "10.1.0.0/24", "type": "blackhole"}
     chain.back.request("route", "add", **route)
     with visiting(lambda: request(chain.client, VIP[4])):
