@@ -116,9 +116,9 @@ def test_the_application_sees_no_probe(make_pool):
 
 def test_a_rack_of_most_servers_costs_no_connection():
     history = History(tuple(range(10)), 20, 5, (Fault(1, 4, "crash", tuple(range(7))),), reloads=(3,))
-    off, *on = compare(real.play, history)
+    off, on = compare(real.play, history)
     assert on == [0, 0]
-    assert off > 0
+    assert min(off) > 0
 
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])

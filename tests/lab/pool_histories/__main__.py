@@ -1,4 +1,4 @@
-"""Plays seeded histories without `redispatch`, with it, and with it and the servers in reverse order."""
+"""Plays seeded histories without `redispatch` and with it, each also with the servers in reverse order."""
 
 import argparse
 import functools
@@ -10,10 +10,16 @@ from lab.pool_histories.history import generate
 
 
 def compare(play, history):
-    """Return the failed connections of the three runs."""
-    reverse = history._replace(order=history.order[::-1])
-    with ThreadPoolExecutor(1 if play is simulated.play else 3) as threads:
-        return list(threads.map(play, (history, history, reverse), ("", "redispatch", "redispatch")))
+    """Return the failed connections without the keyword and with it, each for both orders. An order is its
+    own control: round robin can keep step with the clients, so that one server gets only half-open ones."""
+    orders = history, history._replace(order=history.order[::-1])
+    with ThreadPoolExecutor(1 if play is simulated.play else 4) as threads:
+        failed = list(threads.map(play, orders * 2, ("", "", "redispatch", "redispatch")))
+    return failed[:2], failed[2:]
+
+
+def is_worse(off, on):
+    return any(with_it > without for without, with_it in zip(off, on, strict=True))
 
 
 def main():
@@ -27,14 +33,12 @@ def main():
     rows = []
     for seed in range(chosen.first, chosen.first + chosen.count):
         history = generate(seed, chosen.rate)
-        off, *on = compare(play, history)
-        rows.append((len(history.arrivals()), off, *on, max(on) > off))
-        if chosen.dataplane or max(on) > off:
-            print(f"seed {seed}: off {off}, on {on}", f"WORSE: {history}" * (max(on) > off), flush=True)
-    begun, off, on, reverse, worse = map(sum, zip(*rows, strict=True))
-    print(
-        f"Of {begun} connections {off} fail without, {on} with, and {reverse} in reverse; {worse} are worse."
-    )
+        off, on = compare(play, history)
+        rows.append((len(history.arrivals()), *off, *on, worse := is_worse(off, on)))
+        if chosen.dataplane or worse:
+            print(f"seed {seed}: off {off}, on {on}", f"WORSE: {history}" * worse, flush=True)
+    begun, *failed, worse = map(sum, zip(*rows, strict=True))
+    print(f"Of {begun} connections {failed[:2]} fail without, and {failed[2:]} with; {worse} are worse.")
     return bool(worse)
 
 
