@@ -222,25 +222,26 @@ def test_a_port_is_used_again_without_delay(chain, version, by_reset):
     assert repeated_syns(chain) == before
 
 
-def test_ten_thousand_connections_to_two_services_of_one_server(chain):
-    """Each port is used for both."""
-    for first in range(1024, 6024, 250):
-        version = 4 if first % 500 < 250 else 6
-        pairs = [pair(chain, vip[version], port) for port in range(first, first + 250) for vip in (VIP, VIP2)]
-        for _, server in pairs:
-            server.send(b"x")
-        for client, server in pairs:
-            assert client.recv(1) == b"x"
-            reset(client)
-            server.close()
-
-
 @versions
 def test_datagrams_from_one_port_to_two_services_of_one_server(chain, version):
     source = (CLIENT[version], 21_000)
     clients = [chain.connect(vip[version], DATAGRAMS, "UDP", source=source) for vip in (VIP, VIP2)]
     for client in (*clients, *clients):
         exchange_datagram(chain, version, client)
+
+
+def established_in_ipvs(chain):
+    """Return client and virtual address of each. The kernel resumes a long listing by position, and so skips
+    entries while others expire. A listing counts if the one before it had the same connections."""
+    listings = [None]
+
+    def is_steady():
+        rows = map(str.split, chain.node.output(["ipvsadm", "-Lnc"]).splitlines()[2:])
+        listings.append({(row[0], row[3], row[4]): row[2] for row in rows})
+        return listings[-2] is not None and listings[-2].keys() == listings[-1].keys()
+
+    eventually(is_steady, within=60, what="a listing during which nothing expires")
+    return [ends[1:] for ends, state in listings[-1].items() if state == "ESTABLISHED"]
 
 
 @versions
@@ -251,8 +252,7 @@ def test_the_end_of_the_older_connection_of_a_port_leaves_the_newer_one_establis
     def established():
         client = f"[{CLIENT[version]}]:{port}" if version == 6 else f"{CLIENT[version]}:{port}"
         if chain.dataplane == "ipvs":
-            return [line.split()[4] for line in chain.node.output(["ipvsadm", "-Lnc"]).splitlines()
-                    if f" {client} " in line and "ESTABLISHED" in line]  # fmt: skip
+            return [virtual for source, virtual in established_in_ipvs(chain) if source == client]
         lines = chain.ctl("sessions", "--client", client, "--state", "ESTABLISHED").splitlines()
         return [line.split()[2] for line in lines if line.startswith("TCP")]
 
@@ -280,8 +280,20 @@ def test_a_reset_of_a_shared_server_ends_its_connection_in_ipvs(chain, version):
     reset(server)
     with pytest.raises(ConnectionResetError):
         client.recv(1)
-    assert not [line for line in chain.node.output(["ipvsadm", "-Lnc"]).splitlines()
-                if ":23000 " in line and "ESTABLISHED" in line]  # fmt: skip
+    assert not [source for source, _ in established_in_ipvs(chain) if source.endswith(":23000")]
+
+
+def test_ten_thousand_connections_to_two_services_of_one_server(chain):
+    """Each port is used for both."""
+    for first in range(1024, 6024, 250):
+        version = 4 if first % 500 < 250 else 6
+        pairs = [pair(chain, vip[version], port) for port in range(first, first + 250) for vip in (VIP, VIP2)]
+        for _, server in pairs:
+            server.send(b"x")
+        for client, server in pairs:
+            assert client.recv(1) == b"x"
+            reset(client)
+            server.close()
 
 
 def test_each_side_of_an_expired_connection_gets_a_reset(chain):
