@@ -86,6 +86,7 @@ class DestinationNat:
         self._removed: set[flows.Member] = set()
         self._added: set[ServiceKey] = set()
         self._sweeping: asyncio.Task[None] | None = None
+        self._closing = asyncio.Event()  # ends the pause between two sweeps
 
     @property
     def table(self) -> ServiceTable:
@@ -103,7 +104,9 @@ class DestinationNat:
 
     async def close(self) -> None:
         if self._sweeping is not None:
+            self._closing.set()
             await self._sweeping
+            self._closing.clear()
         if self._table is not None:
             await self._with_table(ServiceTable.close)
             self._table = None
@@ -179,7 +182,8 @@ class DestinationNat:
                 began = time.monotonic()
                 await self._in_namespace(self._sweep_once)
                 if self._removed or self._added:  # its thread slows the checks down
-                    await asyncio.sleep(SWEEP_PAUSE * (time.monotonic() - began))
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(self._closing.wait(), SWEEP_PAUSE * (time.monotonic() - began))
 
     def _sweep_once(self) -> None:
         with self._table_lock:
