@@ -22,13 +22,15 @@ from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.nftables import read_services
-from keepalive_py.sessions.port_usage import AVAILABLE_PORTS
+from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, CLOSED_TIME
 from keepalive_py.sessions.proc import Services, parse, parse_services
 
 # Below `namespaces.thread_net`.
 CONNECTIONS, SERVICES, CONNTRACK_STATISTICS = Path("ip_vs_conn"), Path("ip_vs"), Path("stat/nf_conntrack")
 COUNT, LIMIT = (Path("/proc/sys/net/netfilter", name) for name in ("nf_conntrack_count", "nf_conntrack_max"))
 MAX_COPY_TIME = 900  # s
+BRIEF_SHARE = 0.02  # of the entries that are about to expire, from which expired ones falsify an estimate
+NO_FAMILY = 255  # of addresses
 BE_LIBERAL, ESTABLISHED_TIMEOUT = (
     Path("/proc/sys/net/netfilter", name)
     for name in ("nf_conntrack_tcp_be_liberal", "nf_conntrack_tcp_timeout_established")
@@ -139,8 +141,13 @@ def sample(size: int) -> tuple[list[Session], float]:
     lists entries in the order of their hash, so the first ones are a fair sample."""
     with contextlib.closing(entries()) as views:
         found = list(_decode_sessions(itertools.islice(views, size)))
-        is_whole = next(views, None) is None
-    return found, 1.0 if is_whole else max(1.0, conntrack_entries()[0] / size)
+        if next(views, None) is None:
+            return found, 1.0
+    if sum(each.timeout <= CLOSED_TIME for each in found) > BRIEF_SHARE * size:
+        # The kernel counts entries that have expired until it meets them, as in a dump that matches none.
+        for _ in entries(NO_FAMILY):
+            pass
+    return found, max(1.0, conntrack_entries()[0] / size)
 
 
 def _decode_sessions(views: Iterable[memoryview]) -> Iterator[Session]:
@@ -168,7 +175,7 @@ def is_copy(view: memoryview, state: str, timeout: int, longest_copy: int) -> bo
 
 
 def entries(
-    family: Family | None = None, *, only_translated: bool = False, only_unanswered: bool = False
+    family: int | None = None, *, only_translated: bool = False, only_unanswered: bool = False
 ) -> Generator[memoryview, None, None]:
     """Yield the attributes of each tracked connection, of one family or all. A view is valid until the next.
 

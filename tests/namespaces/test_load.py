@@ -2,12 +2,14 @@
 
 import contextlib
 import socket
+import time
 
 import pytest
 from lab.load import Counts, LoadSite, Mix, configuration, fill_table
 from lab.port_cases import *  # noqa: F403
 
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.sessions.kernel import sample
 from keepalive_py.sessions.port_usage import parse_conntrack_failures
 
 FIXED = "conntrack_memory 0"  # the limit belongs to the host
@@ -42,6 +44,18 @@ def test_ports_that_older_connections_have_are_passed_over(site):
     before, total = dropped(site), Counts.total(site.load(2, 200, Mix()))
     assert total.good + total.slow > 100
     assert (total.failed, dropped(site)) == (0, before)
+
+
+def test_an_estimate_leaves_out_the_entries_that_have_expired(site):
+    site.node.output(
+        ["nft", "table ip own { chain a { type filter hook input priority 0; ct state new; }; }"]
+    )
+    fill_table(site.node, 10_000)
+    fill_table(site.node, 40_000, timeout=2, skipped=20_000)
+    time.sleep(2.1)
+    fill_table(site.node, 3000, timeout=5, skipped=10_000)
+    found, scale = site.node.call(sample, 2000)
+    assert 7000 < scale * sum(each.timeout > 5 for each in found) < 13_000
 
 
 def test_the_idlest_flows_make_room_for_ports(site):

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs.netlink import NLM_F_DUMP, attributes, netfilter_message
-from keepalive_py.net import Family, Protocol
+from keepalive_py.net import Protocol
 
 SUBSYSTEM = 1  # NFNL_SUBSYS_CTNETLINK
 GET = 1  # IPCTNL_MSG_CT_GET
@@ -68,7 +68,7 @@ class Flow(NamedTuple):
 
 
 def dump_request(
-    family: Family | None, sequence: int, *, only_translated: bool = False, only_unanswered: bool = False
+    family: int | None, sequence: int, *, only_translated: bool = False, only_unanswered: bool = False
 ) -> bytes:
     """Encode the request for the table of one address family, or of all. `only_translated` leaves out the
     connections that keep their destination, such as those of checks; kernels before 5.15 ignore it, and
