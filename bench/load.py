@@ -1,7 +1,7 @@
 """Sustained load on one FULLNAT node, beside HAProxy and bare rules.
 
     python bench/load.py steady --rate 4000 --seconds 130 [--plot load.svg]
-    python bench/load.py steady --programs haproxy --rate 4000 5000 6000     # the highest rate that it holds
+    python bench/load.py steady --programs haproxy haproxy-tuned --rate 4000 6000   # the rates that it holds
     python bench/load.py steady --programs replicated --rate 3000
     python bench/load.py cost
     python bench/load.py overload
