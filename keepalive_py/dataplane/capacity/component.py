@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable
 from functools import partial
@@ -34,6 +33,7 @@ LEAD_TIME: Final = 3.0  # s by which room is made before the trend needs it
 SAMPLE_INTERVAL, SAMPLE_CHANGE = 10.0, AVAILABLE_PORTS // 50
 # A pause is so many times the processor time of a sample, or of an eviction that has found no idle session.
 SAMPLE_PAUSE, EVICTION_PAUSE = 50, 4
+LEVEL_PAUSE: Final = 500  # the same for a sample, while the number of entries stays level
 UNKNOWN: Final = Problem(
     "diagnosis_failed",
     "the use of conntrack and local ports is unknown",
@@ -54,8 +54,8 @@ class Capacity(Component):
         self._trend = Trend()
         self._timeouts: Timeouts = {}
         self._shortages = [Shortage(CONNTRACK), Shortage(PORTS)]
-        self._sampled_at, self._sampled_entries = -math.inf, 0
-        self._sample_due = self._eviction_due = 0.0
+        self._sampled_entries = 0
+        self._sample_due = self._level_due = self._eviction_due = 0.0
 
     async def configure(self, config: Config) -> None:
         await self._condition.pause()
@@ -64,7 +64,7 @@ class Capacity(Component):
             for vs in config.virtual_servers
             if vs.local_address_group and any(rs.forwarding is Forwarding.FNAT for rs in vs.real_servers)
         }
-        self._config, self._is_new, self._sampled_at = config, True, -math.inf
+        self._config, self._is_new, self._level_due = config, True, 0.0
         self._local = {each.packed for vs in groups.values() for each in local_addresses(vs, config)}
         is_tracked = self._forwarder == NFTABLES or session_replication_of(config.extensions) is not None
         if (
@@ -142,14 +142,10 @@ class Capacity(Component):
         now, before = time.monotonic(), self._trend.latest if self._local else Usage()
         addresses, resting = before.addresses, before.resting
         has_changed = abs(usage.entries - self._sampled_entries) >= SAMPLE_CHANGE
-        if (
-            self._local
-            and now >= self._sample_due
-            and (has_changed or now - self._sampled_at >= SAMPLE_INTERVAL)
-        ):
+        if self._local and now >= self._sample_due and (has_changed or now >= self._level_due):
             (addresses, resting), cost = await self._in_thread(partial(kernel.read_addresses, self._local))
-            self._sampled_at, self._sampled_entries = now, usage.entries
-            self._sample_due = now + SAMPLE_PAUSE * cost
+            self._sampled_entries, self._sample_due = usage.entries, now + SAMPLE_PAUSE * cost
+            self._level_due = now + max(SAMPLE_INTERVAL, LEVEL_PAUSE * cost)
         return replace(usage, addresses=addresses, resting=resting)
 
     async def _read_timeouts(self) -> None:
@@ -167,4 +163,4 @@ class Capacity(Component):
         for each in self._shortages:
             each.note_evicted(now, counts[each.resource])
         self._eviction_due = now if any(counts.values()) else now + EVICTION_PAUSE * cost
-        self._sampled_at, self._sample_due = -math.inf, 0.0
+        self._sample_due = self._level_due = 0.0
