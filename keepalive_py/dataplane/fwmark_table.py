@@ -22,6 +22,7 @@ from typing import Final
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
+from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, encode_endpoint, target_fields
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import NFPROTO
@@ -48,6 +49,7 @@ class FwmarkTable(NamedTable):
         super().__init__(settings.table, namespace, NFPROTO[family])
         self.marked: Marked = {}
         self._settings, self._family = settings, family
+        self._hook = Hooks.GROUP_MARKS._replace(priority=settings.priority)
         self._protocols: set[Protocol] | None = None  # that have a map; None if it has other rules than ours
 
     def read(self) -> None:
@@ -58,7 +60,7 @@ class FwmarkTable(NamedTable):
             hint += ", set another name with nftables_ipvs"
             raise KernelError("mark the addresses of groups", errno.EEXIST, hint)
         protocols = {protocol for protocol, name in MAPS.items() if name in chains.get(CHAIN, ())}
-        is_ours = CHAIN in chains and len(protocols) == len(chains[CHAIN])
+        is_ours = CHAIN in chains and len(protocols) == len(chains[CHAIN]) and self._is_at_hook()
         found: dict[ServiceKey, list[FwmarkRange]] = {}
         for protocol in protocols if is_ours else ():
             for ends, mark in self.ranges(MAPS[protocol]).items():
@@ -67,6 +69,10 @@ class FwmarkTable(NamedTable):
                 found.setdefault(ServiceKey(self._family, fwmark=MARK.unpack(mark)[0]), []).append(marked)
         self.marked = {key: tuple(sorted(ranges)) for key, ranges in found.items()}
         self._protocols = protocols if is_ours else None
+
+    def _is_at_hook(self) -> bool:
+        chains = self.describe(nft.GET_CHAIN, nft.CHAIN)
+        return [objects.decode_hook(each) for each in chains] == [self._hook]
 
     def change(self, desired: Marked) -> None:
         """Make the table have exactly the ranges of its family, in one transaction. A table that another
@@ -106,9 +112,7 @@ class FwmarkTable(NamedTable):
             built.sets[MAPS[protocol]] = Set(target, (rule.MARK,), flags=flags, has_counters=has_counters)
             marking = rule.load(*target) + rule.look_up(MAPS[protocol]) + rule.store(rule.MARK)
             rules.append(rule.of_protocol(protocol) + marking + rule.COUNT * has_counters + rule.RETURN)
-        built.chains[CHAIN] = Chain(
-            tuple(rules), Hooks.GROUP_MARKS._replace(priority=self._settings.priority)
-        )
+        built.chains[CHAIN] = Chain(tuple(rules), self._hook)
         for key in keys:
             for each in marked.get(key, ()):
                 ends = (

@@ -15,7 +15,7 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
 from keepalive_py.kernel.nft_socket import NfTables, RulesUnsupported
-from keepalive_py.kernel_resources import PRIVATE
+from keepalive_py.kernel_resources import PRIVATE, Hook
 
 # For an unknown expression, hook or family, and before Linux 4.1 for our registers.
 UNSUPPORTED = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ERANGE)
@@ -31,10 +31,19 @@ class Listing:
     chains: dict[str, list[str]] = field(default_factory=dict)
     sets: dict[str, Elements] = field(default_factory=dict)
     is_loaded: bool = False
+    hooks: dict[str, Hook | None] = field(default_factory=dict)
+
+    def can_become(self, wanted: Objects) -> bool:
+        """The kernel cannot move a chain to another hook or priority."""
+        return self.is_active and all(
+            self.hooks.get(name) == (chain.hook and chain.hook._replace(device=""))
+            for name, chain in wanted.chains.items()
+            if name in self.chains
+        )
 
     def has(self, part: Objects) -> bool:
         return (
-            self.is_active
+            self.can_become(part)
             and all(
                 self.chains.get(name) == [objects.digest(rule) for rule in chain.rules]
                 for name, chain in part.chains.items()
@@ -181,6 +190,7 @@ class NamedTable(NfTables):
             return found
         for each in self.describe(nft.GET_CHAIN, nft.CHAIN):
             found.chains[text_of(each["name"])] = []
+            found.hooks[text_of(each["name"])] = objects.decode_hook(each)
             found.is_active &= each.get("policy") != nft.DROP.to_bytes(4)
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             found.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))

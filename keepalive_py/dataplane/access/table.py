@@ -104,7 +104,7 @@ class _Table(NamedTable):
     def write(self, wanted: Objects) -> None:
         """Fill the new sets of clients, then change all else in one transaction."""
         found = self.listing(without_elements=CLIENT_SETS)
-        if not found.is_active or found.is_loaded:
+        if not found.can_become(wanted) or found.is_loaded:
             self._replace(wanted)
             found = self.listing(without_elements=CLIENT_SETS)
         self._filled &= found.sets.keys()

@@ -32,7 +32,7 @@ class PortTable(NamedTable):
     def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
         """Change only the chains and sets that differ, unless the open connections have no place."""
         filled = {name for name, each in wanted.sets.items() if each.flags & SET_DYNAMIC}
-        if not found.is_active or found.is_loaded or not filled <= found.sets.keys():
+        if not found.can_become(wanted) or found.is_loaded or not filled <= found.sets.keys():
             return None
         chains = {name: Chain((b"",)) for name in found.chains}  # with a rule that no wanted chain has
         for name, chain in wanted.chains.items():

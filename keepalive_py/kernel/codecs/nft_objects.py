@@ -332,6 +332,15 @@ def decode_comment(fields: Fields) -> str:
     return text_of(user_data[2 : 2 + user_data[1]]) if len(user_data) > 2 and user_data[0] == 0 else ""
 
 
+def decode_hook(chain: Fields) -> Hook | None:
+    """Return the hook of a chain, without its device."""
+    if "hook" not in chain:
+        return None
+    place = nft.HOOK.read(chain["hook"])
+    priority = int.from_bytes(place["priority"], signed=True)
+    return Hook(text_of(chain["type"]), nft.number_in(place, "number"), priority)
+
+
 def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the key of each element, which the kernel puts first, and its other attributes. `body` is a reply
     to a dump, and starts after the nfgenmsg. Raises WireError."""
