@@ -1,6 +1,6 @@
 """What forwarding costs on each path, beside plain routing; and what a large table of nftables costs.
 
-    INSTRUCTIONS=1 tests/vm/boot python bench/forwarding.py packets [--sessions N...] [--paths NAME...]
+    LIMIT=1800 INSTRUCTIONS=1 tests/vm/boot python bench/forwarding.py packets [--sessions N] [--paths NAME]
     python bench/forwarding.py table [--services N]
     python bench/forwarding.py list
 
