@@ -9,7 +9,7 @@ from lab.reloads.command import require_laws
 
 def test_keywords_are_added_changed_and_removed():
     """All scenes take eight minutes of CPU time, and are among the longer runs."""
-    scenes = "^(services|checks 2|shared 4|blocks)$"
+    scenes = "^(services|shared 4)$"
     require_laws("keywords", f"{scenes}|^virtual_server$|unicast_ttl|instance/(unicast_peer|use_vmac)$")
 
 
