@@ -188,9 +188,10 @@ class TableWriter:
         self.all_dirty = False
         self.read_requested = False
         self.events: list[Event] = []
-        self.refused = 0  # steps since the last comparison of the whole table began
+        self.refused = 0  # steps in the last finished comparison of the whole table, and since
+        self.is_synced = True  # no change is pending or suspected
         self.error = ""  # why the state of the table is unknown
-        self.read_timer = ReadTimer(self.schedule_read, interval)
+        self.read_timer = ReadTimer(self._read_routinely, interval)
         self.drift = Drift(warn, report_drift)
         self.foreign: frozenset[ServiceKey] = frozenset()  # not ours, at the last reading
         self.repair_requested = False  # whatever the policy says
@@ -232,17 +233,22 @@ class TableWriter:
         self.repair_requested = True
         self.schedule_read()
 
+    def _read_routinely(self) -> None:
+        """Read the table at the timer. It stays in sync unless the reading finds work."""
+        self.read_requested = True
+        self._start_work()
+
     def wake(self) -> None:
+        self.is_synced = False
+        self._start_work()
+
+    def _start_work(self) -> None:
         self._idle.clear()
         self._wake.set()
 
     async def wait_synced(self) -> None:
         """Wait until every pending change was applied or refused."""
         await self._idle.wait()
-
-    @property
-    def is_synced(self) -> bool:
-        return self._idle.is_set()
 
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
@@ -268,6 +274,7 @@ class TableWriter:
             async with self._lock:
                 await self._sync_once()
             if not self._wake.is_set():
+                self.is_synced = True
                 self._idle.set()
 
     async def _sync_once(self) -> None:
@@ -308,21 +315,22 @@ class TableWriter:
         self.dirty.clear()
         keys: set[ServiceKey] = set()
         batch: Table = {}
-        self.refused = 0
+        refused = 0
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
         for part in self.desired(None):
             keys |= part.keys()
             batch |= part
             if len(batch) >= getattr(self.dataplane, "min_batch", 1):
-                self.refused += await self.mirror.sync(batch)
+                refused += await self.mirror.sync(batch)
                 batch = {}
             await time_slice.checkpoint()
-        self.refused += await self.mirror.sync(batch)
+        refused += await self.mirror.sync(batch)
         if not self.all_dirty:  # otherwise the configuration changed meanwhile, and all of it is repeated
-            self.refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
+            refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
             self.step_error_log.end_pass()
-        if self.refused:
+        self.refused = refused
+        if refused:
             self.read_timer.start_retry()
         else:
             self.read_timer.on_success()
@@ -334,10 +342,12 @@ class TableWriter:
         repairing = is_reload or self.policy.drift is DriftPolicy.REPAIR
         self.repair_requested = False
         present = await self.dataplane.read()
+        differences = self.mirror.compare(present, repairing=repairing)
+        if self.error or (repairing and differences):
+            self.is_synced = False
         if self.error:
             self.warn("IPVS: the table can be read again")
             self.error = ""
-        differences = self.mirror.compare(present, repairing=repairing)
         self.drift.update(differences, repairing=repairing)
         if is_reload and not self.all_dirty and not self.refused and not differences:
             await self._sync_dirty()

@@ -58,6 +58,11 @@ def test_a_refused_local_address_is_shown_until_the_setting_is_right(lab: Fullna
     def table() -> Any:
         return json.loads(ctl("status", "--json"))["table"]
 
+    def is_settled() -> bool:
+        """The daemon reads the table once more when it notices the setting, and then drops the problem."""
+        status = daemon.status()
+        return status["table"]["in_sync"] and not status["table"]["refused_steps"] and not status["problems"]
+
     eventually(lambda: "Startup complete" in daemon.tail(), within=30, what=daemon.tail)
     time.sleep(4)  # several readings
     assert "changed by another program" not in "\n".join(daemon.lines())
@@ -71,6 +76,7 @@ def test_a_refused_local_address_is_shown_until_the_setting_is_right(lab: Fullna
     lab.node.sysctl("net.ipv4.ip_forward", 1)
     eventually(lambda: not table()["refusals"], within=30, what=daemon.tail)
     assert lab.seen_by_server(4, 80) == LOCAL[4].format(1)
+    eventually(is_settled, within=30, what=lambda: ctl("status"))
     assert "in sync" in ctl("status")
 
     lab.node.sysctl("net.ipv4.ip_forward", 0)  # by another program, while the daemon runs
