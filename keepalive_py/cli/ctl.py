@@ -62,6 +62,14 @@ FILES = (
     "toa",
     "lab",
 )
+# For commands that no file is named after. `config` and `announcer` need all files, for their former names.
+FILES_OF_COMMAND = {
+    **dict.fromkeys(("services", "servers"), ("daemon.lists",)),
+    **dict.fromkeys(("drain", "undrain", "disable", "enable", "weight"), ("daemon.overrides",)),
+    "checks": ("daemon.lists", "daemon.check", "try_checks"),
+    "why": ("daemon.lists", "daemon.check"),
+    "cluster": ("daemon.cluster", "daemon.cluster_config"),
+}
 # Those that import nothing that only Linux has. Elsewhere the program has no others.
 WORKSTATION_FILES = (
     *(name for name in FILES if name.startswith("config.")),
@@ -164,15 +172,17 @@ def discard_output() -> None:
 
 
 def commands(word: str = "") -> Iterator[Command]:
-    """Return the commands of the file that is named as `word`, or all. Importing all of them can take longer
-    than the command itself."""
+    """Return the commands of the files that have `word`, or all. Importing all of them takes longer than
+    most commands."""
     files = FILES if IS_LINUX else WORKSTATION_FILES
-    file = next((name for name in files if name.rpartition(".")[2] == word.replace("-", "_")), "")
-    if file and any(command.name == word for command in commands_of(file)):
-        yield from commands_of(file)
+    names = FILES_OF_COMMAND.get(word, ())
+    own = [each for each in files if each in names or each.rpartition(".")[2] == word.replace("-", "_")]
+    found = [command for file in own for command in commands_of(file)]
+    if any(command.name.split()[0] == word for command in found):
+        yield from found
     else:
-        for name in files:
-            yield from commands_of(name)
+        for file in files:
+            yield from commands_of(file)
 
 
 def commands_of(file: str) -> tuple[Command, ...]:

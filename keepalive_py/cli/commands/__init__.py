@@ -3,6 +3,7 @@
 A file defines `COMMAND` or `COMMANDS` and is registered by its name in `cli.ctl.FILES`. A command adds its
 arguments to a parser, runs with the parsed ones, and returns the exit status. Errors of the system, of the
 kernel and of the daemon are not caught: `cli.ctl` prints them. `config check` belongs to the group `config`.
+A command with another name than its file is also listed in `cli.ctl.FILES_OF_COMMAND`.
 """
 
 from __future__ import annotations
