@@ -37,7 +37,6 @@ __all__ = ["RUNNING_SERVERS", "Answer", "DatagramServer", "Server", "self_signed
 NO_LINGER: Final = struct.pack("ii", 1, 0)  # close(2) then sends a reset
 CERTIFICATE: Final = "certificate.pem"
 SERVFAIL: Final = 2
-NOT_LISTENING: Final = ("refuse", "blackhole")
 
 RUNNING_SERVERS: Final[weakref.WeakSet[Server]] = weakref.WeakSet()
 
@@ -70,7 +69,7 @@ class Server:
         self.tls = tls
         self.proxy_protocol = self.is_strict = False
         self._listener: asyncio.Server | None = None
-        self._sockets: list[socket.socket] = []
+        self._sockets: list[socket.socket] = []  # the one that listens, and those that fill its backlog
         self._connections: set[asyncio.StreamWriter] = set()
         self._waiting_clients: set[Any] = set()
         self._dropped_clients: set[Any] = set()
@@ -122,12 +121,13 @@ class Server:
         behaviour = word(behaviour, BEHAVIOURS)
         self._check_behaviour(behaviour)
         old, self.behaviour, self.delay = self.behaviour, behaviour, delay
-        if behaviour in NOT_LISTENING or old in NOT_LISTENING:
+        if behaviour == "refuse":
             self._stop_listening()
-        if behaviour == "blackhole":
-            self._fill_backlog()
-        elif behaviour != "refuse" and self._listener is None:
-            listener = self._bind()
+        elif behaviour == "blackhole":
+            if old != "blackhole":
+                self._fill_backlog()
+        elif self._listener is None:
+            listener = self._empty_backlog() if old == "blackhole" else self._bind()
             self._sockets = [listener]
             self._listener = await asyncio.start_server(
                 self._serve, sock=listener, backlog=1024, ssl=None if self.proxy_protocol else self.tls
@@ -172,6 +172,9 @@ class Server:
             # A child that is being forked may have a copy, so that close() alone is not enough.
             with contextlib.suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)
+        self._stop_serving()
+
+    def _stop_serving(self) -> None:
         if self._listener:
             self._listener.close()
             self._listener = None
@@ -182,14 +185,26 @@ class Server:
             writer.transport.abort()
 
     def _fill_backlog(self) -> None:
-        """Listen without accepting, with a full backlog: the kernel drops further SYNs."""
-        listener = self._bind()
+        """Listen without accepting, with a full backlog: the kernel drops further SYNs. It keeps the socket
+        that listens, because clients would be refused between two."""
+        listener = self._sockets[0].dup() if self._sockets else self._bind()
+        self._stop_serving()
         listener.listen(0)
         fillers = [socket.socket(listener.family, socket.SOCK_STREAM) for _ in range(2)]
         for filler in fillers:
             filler.setblocking(False)
             filler.connect_ex((self.address, self.port))
         self._sockets = [listener, *fillers]
+
+    def _empty_backlog(self) -> socket.socket:
+        """Return the socket that listens. A backlog of 0 holds one connection."""
+        listener, *fillers = self._sockets
+        for filler in fillers:
+            filler.close()
+        listener.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            listener.accept()[0].close()
+        return listener
 
     # Connections.
 
