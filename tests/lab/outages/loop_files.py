@@ -4,6 +4,7 @@ strace(1) follows a daemon with all of everything.conf through events, reloads, 
 event loop is any thread that waits in epoll, from its first wait to its last.
 """
 
+import compileall
 import os
 import re
 import signal
@@ -129,6 +130,8 @@ def run_inside():
 
 def run():
     """Return the exit status and the output."""
+    # An installation compiles all modules. In a fresh checkout, the first import of each would write a file.
+    compileall.compile_dir(Path(keepalive_py.__file__).parent, quiet=1)
     words = [
         "unshare",
         "-nmpf",
