@@ -31,7 +31,9 @@ MAX_REQUEST_SIZE = 65536
 
 
 class Forked:
-    """A daemon that the preloader started. It writes its exit status to a pipe."""
+    """A daemon that the preloader started. It writes its exit status to a pipe.
+
+    After an upgrade it cannot, and each end looks like SIGKILL."""
 
     def __init__(self, pid: int, status: int) -> None:
         self.pid = pid
@@ -41,6 +43,8 @@ class Forked:
     def poll(self) -> int | None:
         if self._result is None and is_readable(self._status):
             status = os.read(self._status, 64)
+            if not status and os.path.exists(f"/proc/{self.pid}"):
+                return None  # an upgrade has executed a new program, which closed the pipe
             os.close(self._status)
             self._result = int(status) if status else -signal.SIGKILL  # killed before it could write
         return self._result
