@@ -8,6 +8,7 @@ from lab.chain import CLIENT, VIP, Chain, service
 from lab.daemons import QuickKeepalivePy
 from lab.limit_cases import *  # noqa: F403
 from lab.limit_cases import PATIENCE, dropped, fill
+from lab.proxied_limit_cases import *  # noqa: F403
 
 from keepalive_py.kernel import conntrack
 from keepalive_py.lab.waiting import eventually

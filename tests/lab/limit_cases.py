@@ -18,7 +18,7 @@ from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.wire.tcp import SYN, Segment, encode
 from lab import firewall
-from lab.access_cases import DENY, attempt, group
+from lab.access_cases import attempt
 from lab.chain import CLIENT, PORT, VIP, VIP2, ask, service
 from lab.site import doctor
 
@@ -180,30 +180,6 @@ def test_max_connection_rate_drops_new_clients_only(chain):
     labels = f'service="[{VIP[6]}]:udp:81",limit="max_connection_rate"'
     line = f"keepalive_service_limit_dropped_packets_total{{{labels}}} {40 - len(admitted)}\n"
     assert line in chain.daemon._request("GET", "/metrics")
-
-
-def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
-    (barred,) = chain.add_clients(4, [16])
-    limits = "max_connections 3", "max_connection_rate 1"
-    chain.run(
-        "global_defs {\nsyn_proxy_rate 0\n}\n",
-        group("deny", barred),
-        service(4, 80, "name proxied", "syn_proxy", *limits),
-        service(4, 81, "name guarded", DENY, *limits),
-    )
-    send_syns(chain, 50, 80)
-    for _ in range(50):
-        attempt(chain, barred, VIP[4], 81).close()
-
-    held = [chain.connect(VIP[4], port) for port in (80, 81) for _ in range(3)]
-    assert all(map(ask, held))
-    beyond = chain.connect()  # the proxy answers it
-    eventually(lambda: dropped(chain, "proxied", "max_connections") == 1, within=PATIENCE, what="the drop")
-    assert dropped(chain, "proxied", "max_connection_rate") == 0
-    assert dropped(chain, "guarded", "max_connection_rate") == 0
-    beyond.settimeout(SILENCE)
-    with contextlib.suppress(OSError):
-        assert not ask(beyond)
 
 
 def test_groups_marks_and_all_ports(chain):

@@ -1,0 +1,35 @@
+"""Limits behind the SYN proxy. tests/namespaces runs this case with nftables, tests/kernel with IPVS.
+
+It needs root, because a new kernel refuses the proxy's rules in a user namespace.
+"""
+
+import contextlib
+
+from keepalive_py.lab.waiting import eventually
+from lab.access_cases import DENY, attempt, group
+from lab.chain import VIP, ask, service
+from lab.limit_cases import PATIENCE, SILENCE, dropped, send_syns
+
+
+def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
+    (barred,) = chain.add_clients(4, [16])
+    limits = "max_connections 3", "max_connection_rate 1"
+    chain.run(
+        "global_defs {\nsyn_proxy_rate 0\n}\n",
+        group("deny", barred),
+        service(4, 80, "name proxied", "syn_proxy", *limits),
+        service(4, 81, "name guarded", DENY, *limits),
+    )
+    send_syns(chain, 50, 80)
+    for _ in range(50):
+        attempt(chain, barred, VIP[4], 81).close()
+
+    held = [chain.connect(VIP[4], port) for port in (80, 81) for _ in range(3)]
+    assert all(map(ask, held))
+    beyond = chain.connect()  # the proxy answers it
+    eventually(lambda: dropped(chain, "proxied", "max_connections") == 1, within=PATIENCE, what="the drop")
+    assert dropped(chain, "proxied", "max_connection_rate") == 0
+    assert dropped(chain, "guarded", "max_connection_rate") == 0
+    beyond.settimeout(SILENCE)
+    with contextlib.suppress(OSError):
+        assert not ask(beyond)
