@@ -1,7 +1,9 @@
 """python -m lab.outages.loop_files: print the files that the event loops of a node touch, as root.
 
 strace(1) follows a daemon with all of everything.conf through events, reloads, drains, dumps and scrapes. An
-event loop is any thread that waits in epoll, from its first wait to its last.
+event loop is a thread that waits on one epoll instance, from its first wait to its last. The instance
+matters: pyroute2 runs a short loop of its own in a thread of the pool, and the jobs between two such loops
+may use files.
 """
 
 import compileall
@@ -22,9 +24,13 @@ from lab.outages.things import HOME, THINGS
 
 TRACE = f"{HOME}/trace"
 DATA_CALLS = ("read", "write", "writev", "pread64", "pwrite64")
-OTHER_CALLS = ("%file", "getdents64", "fsync", "fdatasync", "ftruncate", "connect", "bind", "/^epoll_p?wait")
-CALLS = ",".join((*DATA_CALLS, *OTHER_CALLS))
+OTHER_CALLS = ("%file", "getdents64", "fsync", "fdatasync", "ftruncate", "connect", "bind")
+EPOLL_CALLS = ("epoll_create1", "/^epoll_p?wait")
+CALLS = ",".join((*DATA_CALLS, *OTHER_CALLS, *EPOLL_CALLS))
 CALL = re.compile(r"(\d+) +(\w+)\((.*)")
+# Both give the thread and the descriptor. strace may print the result of a call on a later line.
+NEW_EPOLL = re.compile(r"(\d+) +(?:<\.\.\. )?epoll_create1.* = (\d+)<")
+EPOLL_WAIT = re.compile(r"(\d+) +epoll_p?wait\w*\((\d+)<")
 BY_DESCRIPTOR = re.compile(r"\d+<(/[^>]*)>")
 BY_NAME = re.compile(r'(?:(?:AT_FDCWD|\d+)<(/[^>]*)>, |.*sun_path=)?"([^"]*)"')
 IN_MEMORY = re.compile(r"/(proc|sys|dev)(/|$)|/memfd:")
@@ -59,24 +65,29 @@ def path_in(call, arguments):
 
 def touched_in_loops(lines, main_pid):
     """Return how often the loops made each `PROCESS CALL PATH`, and the threads that are loops."""
-    touched = Counter()
-    since_last_wait = {}
-    python_workers = set()
-    for match in filter(None, map(CALL.match, lines)):
-        thread, call, arguments = match.groups()
-        if call.startswith("epoll"):
-            touched.update(since_last_wait.get(thread, ()))
-            since_last_wait[thread] = []
-        elif thread in since_last_wait:
-            path = path_in(call, arguments)
-            if path and not IN_MEMORY.match(path):
-                process = "main" if int(thread) == main_pid else "child"
-                since_last_wait[thread].append(
-                    f"{'python' if thread in python_workers else process} {call} {path}"
-                )
-        elif int(thread) != main_pid and PYTHON_WORKER.search(arguments):
-            python_workers.add(thread)
-    return touched, set(since_last_wait)
+    touched = {}  # by the number of the line, since a thread may wait on several instances in turn
+    since_last_wait = {}  # by thread, and then by the descriptor of the epoll instance
+    process_of = {str(main_pid): "main"}
+    for number, line in enumerate(lines):
+        if match := NEW_EPOLL.match(line):
+            thread, descriptor = match.groups()
+            # The number is free again, so the loop that had it has ended.
+            since_last_wait.get(thread, {}).pop(descriptor, None)
+        elif match := EPOLL_WAIT.match(line):
+            thread, descriptor = match.groups()
+            loops = since_last_wait.setdefault(thread, {})
+            touched.update(loops.get(descriptor, {}))
+            loops[descriptor] = {}
+        elif match := CALL.match(line):
+            thread, call, arguments = match.groups()
+            if thread in since_last_wait:
+                path = path_in(call, arguments)
+                if path and not IN_MEMORY.match(path):
+                    for accesses in since_last_wait[thread].values():
+                        accesses[number] = f"{process_of.get(thread, 'child')} {call} {path}"
+            elif PYTHON_WORKER.search(arguments):
+                process_of.setdefault(thread, "python")
+    return Counter(touched.values()), set(since_last_wait)
 
 
 def exercise(site):
