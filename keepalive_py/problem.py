@@ -8,11 +8,13 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field, replace
 
-__all__ = ["Problem", "Severity", "merged"]
+__all__ = ["Problem", "Severity", "merged", "server_in", "server_place", "service_in"]
 
 MAX_OF_A_KIND: Final = 10
 # Follows the first place in `where` of a merged problem. The API has no field for that place, so keep it.
 MORE_PLACES_MARKER: Final = " and "
+# Joins a real server and its service in a place. It decides which team sees a problem, so keep it.
+SERVICE_MARKER: Final = " of "
 
 
 class Severity(enum.Enum):
@@ -83,6 +85,21 @@ class Problem:
         if any(kind == self.kind and (not named or places.intersection(named)) for kind, *named in expected):
             return replace(self, what=f"{self.what}, as expected", remedy="", severity=Severity.NOTE)
         return self
+
+
+def server_place(server: str, service: str) -> str:
+    """Return the `where` of a problem of one real server."""
+    return f"{server}{SERVICE_MARKER}{service}"
+
+
+def server_in(place: str) -> str:
+    """Return the server that `server_place` was given, or "" for any other place."""
+    return place.rpartition(SERVICE_MARKER)[0]
+
+
+def service_in(place: str) -> str:
+    """Return the service that `server_place` was given. Any other place is returned as it is."""
+    return place.rpartition(SERVICE_MARKER)[2]
 
 
 def merged(problems: Iterable[Problem]) -> list[Problem]:

@@ -193,10 +193,7 @@ class Doctor:
         if serving:
             return passed(Step.TABLE, f"servers that get connections in {self._dataplane}: {serving}")
         for problem in self._daemon.problems if self._daemon else ():
-            if (
-                problem.kind in ("step_refused", "access_list_missing")
-                and problem.where.partition(" and ")[0] == where
-            ):
+            if problem.kind in ("step_refused", "access_list_missing") and problem.has_first_place(where):
                 return failed(Step.TABLE, problem)
         if entry is not None:
             what, evidence = "no server gets connections", "all are down, drained or have weight 0"

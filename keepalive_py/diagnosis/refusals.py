@@ -20,7 +20,7 @@ from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
-from keepalive_py.problem import Problem, Severity
+from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.kernel import has_kernel_fullnat
 
 MIN_CONNECTIONS: Final = 2  # of one comparison
@@ -66,7 +66,7 @@ class Refusals:
             yield Problem(
                 "server_refuses",
                 "the server refuses its clients, and is still in the pool",
-                f"{server} of {key}",
+                server_place(str(server), str(key)),
                 f"its last {count} handshakes were reset",
                 f"start its service, check the port that clients use, or set `{keyword}`",
                 Severity.CRITICAL,

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from keepalive_py.diagnosis.half_open import UNPROVEN, Target, target_of
-from keepalive_py.problem import Problem, Severity
+from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.model import Session, show_end
 
 # A router may have a route to the address, and the next hop to a DR server may be that server.
@@ -38,5 +38,5 @@ class Served:
         for (virtual, port, server, server_port), at in self._seen_at.items():
             if now - at < MAX_AGE:
                 service = f"TCP {show_end(virtual, port)}"
-                places |= {service, f"{show_end(server, server_port)} of {service}"}
+                places |= {service, server_place(show_end(server, server_port), service)}
         return places

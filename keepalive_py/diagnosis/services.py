@@ -13,6 +13,7 @@ from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.plan.desired import local_addresses, place_in, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import server_place
 
 TRANSLATED: Final = (Forwarding.NAT, Forwarding.FNAT)
 
@@ -46,7 +47,7 @@ class Service:
         return own is not None and own.address == wanted.address and wanted.port in (0, own.port)
 
     def name_of(self, server: Server) -> str:
-        return f"{'sorry server ' * server.is_sorry}{server.endpoint} of {self.key}"
+        return server_place(f"{'sorry server ' * server.is_sorry}{server.endpoint}", str(self.key))
 
 
 def services_of(

@@ -19,7 +19,7 @@ from keepalive_py.observer.source import Reading, Source
 from keepalive_py.observer.targets import Members, Way, is_observable, names_of
 from keepalive_py.observer.totals import Totals
 from keepalive_py.observer.watch import Pools, Watch
-from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.problem import Problem, Severity, merged, server_place
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
 
@@ -184,7 +184,7 @@ class Observer(Component):
 
 
 def _place(service: ServiceState, server: ServerState) -> str:
-    return f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+    return server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
 
 
 def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:

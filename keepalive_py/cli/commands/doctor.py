@@ -28,7 +28,7 @@ from keepalive_py.net import Endpoint, Protocol, parse_address
 from keepalive_py.pools.members import Member, fill_pools
 from keepalive_py.pools.members import source_of as pool_source
 from keepalive_py.printable import printable
-from keepalive_py.problem import Problem, Severity
+from keepalive_py.problem import Problem, Severity, server_in
 from keepalive_py.system.options import DEFAULT_CONFIG
 
 if TYPE_CHECKING:
@@ -307,7 +307,7 @@ def examining(
             each
             for each in report.findings
             if not (each.problem and each.problem.kind == "server_lacks_address")
-            or each.problem.where.partition(" ")[0] not in balancing
+            or server_in(each.problem.where) not in balancing
         ]
 
 

@@ -27,7 +27,9 @@ def find_ranges(text: str, control: str) -> tuple[ServiceRange, ...]:
 
 
 def ranges_of(service: Mapping[str, Any]) -> Iterator[ServiceRange]:
-    """Yield the addresses of a row of /v1/overview. Raises KeepaliveError."""
+    """Yield the addresses of a row of /v1/overview, as `snapshot.location` writes them.
+
+    Raises KeepaliveError."""
     members = [f"{service['address']} {service['port']}"] if "address" in service else service.get("members")
     if members is None or any(member.startswith("fwmark ") for member in members):
         raise KeepaliveError(

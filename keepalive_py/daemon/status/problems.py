@@ -18,7 +18,7 @@ from keepalive_py.health.service_state import Tier
 from keepalive_py.health.verdict import Failed, Unknown
 from keepalive_py.notify.script_needs import is_restricted, restricted_failure
 from keepalive_py.plan.steps import AddService
-from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.problem import Problem, Severity, merged, server_place
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.system import disk, keeper
 
@@ -77,7 +77,7 @@ class BalancerProblems(Component):
                     if isinstance(last, Unknown) and not (
                         last.detail and any(each.endswith(last.detail) for each in known)
                     ):
-                        where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+                        where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
                         evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                         remedy = "correct the check, or mend this node: keepalive-ctl checks"
                         yield Problem("check_cannot_run", what, where, evidence, remedy)
@@ -98,7 +98,7 @@ class BalancerProblems(Component):
         what = "a check has given no verdict for three intervals, so a change of the server goes unnoticed"
         for checker in self._balancer.probes.find_overdue():
             if (server := checker.server) is not None and (service := server.service) is not None:
-                where = f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
+                where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
                 kind = checker.config.KIND
                 remedy = "set require_reply" if kind == "UDP_CHECK" else "make the check faster"
                 evidence = f"{kind} {checker.config.label()}".strip() + " waits for its turn"

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 
 from keepalive_py.dataclasses import replace
-from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged
+from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged, service_in
 
 
 def problems_of(problems: Sequence[Problem], is_own: Callable[[str], bool]) -> list[Problem]:
@@ -21,7 +21,7 @@ def _own_parts(problems: Sequence[Problem], is_own: Callable[[str], bool]) -> It
     for problem in problems:
         count_by_kind[problem.kind] += 1
         for place in sorted(problem.all_places):
-            if not is_own(place.rpartition(" of ")[2]):  # a place is SERVICE, or SERVER of SERVICE
+            if not is_own(service_in(place)):
                 continue
             if problem.has_first_place(place):
                 yield replace(problem, where=place, places=frozenset())
