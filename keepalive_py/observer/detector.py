@@ -443,7 +443,8 @@ class FailureDetector:
                 service, _ = self._largest_pool_of(target)
                 self._all_silent_at[service] = step.now
 
-        # The SYNs that were ignored until now may have been lost on this node, so they do not count.
+        # The SYNs that were ignored until now may have been lost on this node, so they do not count. The
+        # other counts stay. If the target has served a client, the next update sees that and renews them.
         baseline = state.baseline
         counts = self._update_from_counters(step, target)
         state.baseline = baseline._replace(known=counts.known)
@@ -477,7 +478,7 @@ class FailureDetector:
 
         # With persistence all clients may be bound to the target, so that no other server has served one.
         # If it passes our probe and refuses them, it is enough that no client waits for the other server.
-        other_works = self._has_working_neighbour(step, target, accepts_unused=refuses and has_passed_probe)
+        other_works = self._other_server_works(step, target, accepts_unused=refuses and has_passed_probe)
         if other_works and state.fault is not None:
             self._pause(step, target)
         elif refuses:
@@ -491,7 +492,7 @@ class FailureDetector:
         is_spread = service.vs.scheduler in SPREADING_SCHEDULERS and not service.vs.persistence_timeout
         return self.sees_all_answers and is_spread
 
-    def _has_working_neighbour(self, step: Step, target: Target, *, accepts_unused: bool) -> bool:
+    def _other_server_works(self, step: Step, target: Target, *, accepts_unused: bool) -> bool:
         """Return whether another server of the pool has served a client while those of the target failed.
         With `accepts_unused`, one for which no client waits is enough."""
         recently = min((step.now - self._states[target].failing_since) / 2, RECENTLY_SERVED_TIME)
@@ -522,7 +523,7 @@ class FailureDetector:
         """Eject the target, and look for others that may have failed together with it."""
         state = self._states[target]
         since = state.failing_since
-        unanswered = self._active[target]  # other servers that were probed for it and have not passed
+        unanswered = set(self._active[target])  # other servers that were probed for it and have not passed
         state.advance(Trigger.PROBE_FAILED)
         self._eject_failed(step, target, fault, since)
 
@@ -533,7 +534,7 @@ class FailureDetector:
                     self._states[port].ejection_ends_at = step.now + PROBE_ONLY_EJECTION_TIME
                     self._eject_failed(step, port, fault, since)
 
-        if fault is not Reason.TIMEOUT:  # its other ports answer at once, so they need not wait for room
+        if fault is not Reason.TIMEOUT:  # its other ports answer at once, so they skip the queue
             unanswered |= {other for other in self._waiting if other.host == target.host}
         for other in sorted(unanswered - self._active.keys(), key=_in_order):
             if not self._has_served_nobody(step, other, since):

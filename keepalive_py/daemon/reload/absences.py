@@ -54,7 +54,7 @@ def _heads_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[s
             continue
         for number, line in enumerate(text.split(b"\n"), 1):
             if line.endswith(marker) and line.split()[0] == b"protocol":
-                yield path, number - 1
+                yield path, number - 1  # the template writes it right below the head
 
 
 def _replaced_method(before: VirtualServer, vs: VirtualServer) -> str:
