@@ -124,6 +124,7 @@ def run_inside():
     end = re.compile(rf"(?m)^{site.daemon.process.pid} +\+\+\+ exited")
     eventually(lambda: end.search(Path(TRACE).read_text()), within=PATIENCE, what="the end of the trace")
     touched, loops = touched_in_loops(Path(TRACE).read_text().splitlines(), site.daemon.process.pid)
+    assert str(site.daemon.process.pid) in loops, "the trace does not show the loop of the main process"
     excepted = Counter()
     wrong = 0
     for access, count in touched.items():
