@@ -37,6 +37,13 @@ _TOA: Final = "[The client's address](toa.md)"
 _PASSWORD: Final = "password_file /etc/keepalive_py/check.password"
 _CERTIFICATE: Final = "certificate /etc/keepalive_py/node.pem; key /etc/keepalive_py/node.key"
 
+# For the keywords that the kinds of checks share.
+EXAMPLE_OF_ANY_CHECK: Final = Example(
+    "[How long a failure takes](checks.md#how-long-a-failure-takes)",
+    "TCP_CHECK {; delay_loop 5; retry 2; delay_before_retry 1; }",
+)
+EXAMPLE_OF_NETWORK_CHECK: Final = Example(_CHECKS, "TCP_CHECK {; connect_port 8081; connect_timeout 2; }")
+
 # By the name of the block.
 EXAMPLES: Final = {
     "global_defs": Example(

@@ -16,7 +16,12 @@ from keepalive_py.config.keywords.unsupported_globals import UNSUPPORTED_GLOBALS
 from keepalive_py.config.schema.declarations import UNSET, Keyword, SameAs, keywords_of
 from keepalive_py.config.schema.registry import Grammar, Language
 from keepalive_py.config.schema.value_types import Block, Choice, Flag, Integer, Lines, LogOnly
-from keepalive_py.config.tools.block_examples import EXAMPLES
+from keepalive_py.config.tools.block_examples import (
+    EXAMPLE_OF_ANY_CHECK,
+    EXAMPLE_OF_NETWORK_CHECK,
+    EXAMPLES,
+    Example,
+)
 
 __all__ = ["reference", "row", "status"]
 
@@ -43,16 +48,17 @@ KINDS_OF_CHECKS: Final = (
     (CheckConfig, "Every check"),
     (NetworkCheckConfig, "Every check over the network"),
 )
+SHARED_EXAMPLES: Final = {CheckConfig: EXAMPLE_OF_ANY_CHECK, NetworkCheckConfig: EXAMPLE_OF_NETWORK_CHECK}
 
 
 def reference(language: Language) -> str:
     """Build the page with all keywords, one table for each kind of block."""
     lines = [OPENING, "## The top level", "", *_table(_unique(language.top))]
     for title, grammar, since in _grammars(language.top):
-        lines += ["", f"## {title}", "", *_example(grammar), *_about(grammar.block)]
+        lines += ["", f"## {title}", "", *_show(EXAMPLES[grammar.title]), *_about(grammar.block)]
         lines += _table(_own(grammar), since)
     for block, title in KINDS_OF_CHECKS:
-        lines += ["", f"## {title}", "", *_table(_declared(block))]
+        lines += ["", f"## {title}", "", *_show(SHARED_EXAMPLES[block]), *_table(_declared(block))]
     lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported()]
     return "\n".join(lines) + "\n"
 
@@ -81,8 +87,7 @@ def _grammars(
                 yield from _grammars(inner, names, inner_since)
 
 
-def _example(grammar: Grammar) -> list[str]:
-    example = EXAMPLES[grammar.title]
+def _show(example: Example) -> list[str]:
     return ["```", example.text(), "```", "", f"The guide is {example.guide}.", ""]
 
 

@@ -12,7 +12,7 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.config.tools.block_examples import EXAMPLES
-from keepalive_py.config.tools.reference import reference
+from keepalive_py.config.tools.reference import SHARED_EXAMPLES, reference
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference.md"
 
@@ -61,9 +61,11 @@ NEEDED = {
 }
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
-def test_the_example_of_a_block_loads_in_its_place(name):
-    text = EXAMPLES[name].text()
+@pytest.mark.parametrize(
+    ("name", "example"), [*EXAMPLES.items(), *(("TCP_CHECK", shared) for shared in SHARED_EXAMPLES.values())]
+)
+def test_the_example_of_a_block_loads_in_its_place(name, example):
+    text = example.text()
     assert text.startswith(name)
     for parent in reversed(PARENTS.get(name, [])):
         opened = EXAMPLES[parent].text().removesuffix("}")
