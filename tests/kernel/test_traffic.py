@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from lab import table
-from lab.daemons import Daemon, Keepalived, KeepalivePy
+from lab.daemons import Daemon, Keepalived, QuickKeepalivePy
 from lab.needs import lacking
 from lab.servers import Server
 from lab.topology import GUE_PORT, VIP, Topology
@@ -79,7 +79,7 @@ def daemon_on(tmp_path: Path) -> Iterator[Callable[..., Daemon]]:
     running: list[Daemon] = []
 
     def start(topology: Topology, config: str, *options: str) -> Daemon:
-        kind = {"keepalived": Keepalived}.get(os.environ.get("LAB_DAEMON", ""), KeepalivePy)
+        kind = {"keepalived": Keepalived}.get(os.environ.get("LAB_DAEMON", ""), QuickKeepalivePy)
         daemon = kind(topology.node, tmp_path, options=options)
         daemon.config.write_text(config)
         daemon.start()
@@ -206,22 +206,26 @@ def test_the_sorry_server_answers_when_nobody_else_can(
 
 def change_scheduler(daemon: Daemon) -> None:
     daemon.config.write_text(daemon.config.read_text().replace("lvs_sched rr", "lvs_sched wrr"))
-    daemon.reload()
+
+
+def change_and_reload(daemon: Daemon) -> None:
+    change_scheduler(daemon)
+    daemon.reload_and_wait()
 
 
 def crash_and_start(daemon: Daemon) -> None:
     daemon.kill()
-    daemon.start()
+    daemon.start_and_wait()
 
 
 def stop_and_start(daemon: Daemon) -> None:
     daemon.stop()
-    daemon.start()
+    daemon.start_and_wait()
 
 
 @pytest.mark.parametrize(
     ("interruption", "options"),
-    [(change_scheduler, ()), (crash_and_start, ()), (stop_and_start, ("-I",))],
+    [(change_and_reload, ()), (crash_and_start, ()), (stop_and_start, ("-I",))],
     ids=["reload", "kill -9 and start", "stop -I and start"],
 )
 def test_healthy_servers_lose_nothing(
@@ -244,12 +248,9 @@ def test_healthy_servers_lose_nothing(
     stream = Stream(topology.client, VIP[4], 7)
     assert stream.alive()
 
-    said = len(daemon.lines())
     with Client(topology.client, VIP[4], 80) as client:
         client.wait_servers("rs1", "rs2")
         interruption(daemon)
-        complete = ("Startup complete", "Reload complete")
-        eventually(lambda: set(complete) & set(daemon.lines()[said:]), within=30, what="start or reload")
         client.wait_servers("rs1", "rs2")
         # It has probed again and changed nothing.
         dying = time.monotonic()
@@ -316,6 +317,7 @@ def test_a_service_that_is_not_ours_is_left_alone(
     until_served_by(topology, 1, 2)
 
     change_scheduler(daemon)
+    daemon.reload()
     eventually(lambda: table.read(topology.node)[service()].options == "-s wrr", within=30, what="the reload")
     assert set(foreign) < set(table.lines(table.read(topology.node)))
 
