@@ -22,7 +22,8 @@ from lab.outages.hangs import OWN_PATHS, SERVICE, BusySite
 from lab.outages.site import PATIENCE
 from lab.outages.things import HOME, THINGS
 
-TRACE = f"{HOME}/trace"
+# Not in a directory that the daemon watches: each line would be an event, and reading that another line.
+TRACE = "/var/lib/trace"
 DATA_CALLS = ("read", "write", "writev", "pread64", "pwrite64")
 OTHER_CALLS = ("%file", "getdents64", "fsync", "fdatasync", "ftruncate", "connect", "bind")
 EPOLL_CALLS = ("epoll_create1", "/^epoll_p?wait")
@@ -157,6 +158,8 @@ def run():
         [*words, "--inside"],
         env=os.environ | {"PYTHONPATH": os.path.abspath(f"{__file__}/../../..")},
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=900,
+        # The scheduler may share the processors among sessions first. Each traced call waits for it twice.
+        start_new_session=True,
     )  # fmt: skip
     return done.returncode, done.stdout
 
