@@ -106,6 +106,8 @@ def test_the_summary_puts_the_slow_server_first(chain):
 def test_the_rules_of_session_replication_hide_no_connection(chain):
     """They switch conntrack's events off for a connection that closes."""
     chain.run(service())
+    # The service outlives a killed daemon. A living one would remove the rules that it has not configured.
+    chain.daemon.kill()
     services = ((bytes(map(int, VIP[4].split("."))), Protocol.TCP, 80),)
     kernel = NamedTable(rules.NAME, str(chain.node.path))
     try:

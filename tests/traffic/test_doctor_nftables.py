@@ -246,6 +246,8 @@ def test_the_clients_of_another_node_prove_nothing(chain):
 def test_a_syn_that_waits_for_the_end_of_a_stale_entry_is_no_fault(chain):
     """No replicator runs, so the entry stays, and the client never gets through."""
     chain.run(service())
+    # The service outlives a killed daemon. A living one would remove the rules that it has not configured.
+    chain.daemon.kill()
     virtual, own = map(socket.inet_aton, (VIP[4], LOCAL[4]))
     services = ((virtual, Protocol.TCP, 80),)
     settings = Settings("", (), 0, "", "", "", services, (own,), ("10.200.0.0/16",), 0, b"")
@@ -263,8 +265,9 @@ def test_a_syn_that_waits_for_the_end_of_a_stale_entry_is_no_fault(chain):
                 each.settimeout(0.1)
                 return each.connect_ex((VIP[4], 80)) == 0
 
-        with visiting(connect):
-            result = examine(chain, "--wait", "30")
+        with visiting(connect) as connected:
+            result = examine(chain, "-f", str(chain.daemon.config), "--wait", "30")
+    assert not any(connected)
     assert result["state"] == "unknown", result["summary"]
     (step,) = (each for each in result["services"][0]["steps"] if each["step"] == "client")
     assert "a SYN waits until session replication has deleted a stale entry of its ports" in step["notes"]
