@@ -499,7 +499,11 @@ def _note_service(report: Report, seen: Sequence[Sighting], *, has_handshakes: b
     """Note whether a client was served. Handshakes count only if no watched client waits for an answer."""
     complete = [each for each in seen if each.is_complete]
     has_answer = any(each.has_answer and not each.is_waiting for each in complete)
-    report.is_waiting = not has_answer and any(each.is_waiting for each in seen)
+    waiting = [each for each in seen if each.is_waiting]
+    if any(each.is_one_way for each in complete):
+        # Until its server has closed, a one-way client cannot be told from one that waits for an answer.
+        waiting = [each for each in waiting if not each.is_latecomer]
+    report.is_waiting = not has_answer and bool(waiting)
     report.is_seen = (has_handshakes or bool(complete)) and not report.is_waiting
 
 

@@ -39,7 +39,7 @@ class Sighting(NamedTuple):
     """`server` is None if none was chosen, or the packets do not show it. `findings` has the steps that were
     seen to work. `is_located`: `failure` has the cause, and not only the last place of the packet.
     `has_handshake`: the client has proven its address. `may_be_forged`: a SYN with a false source would fail
-    in the same way. `is_waiting`, `has_answer`: see `Connection`."""
+    in the same way. `is_waiting`, `has_answer`, `is_one_way`, `is_latecomer`: see `Connection`."""
 
     client: Address
     server: Server | None
@@ -51,6 +51,8 @@ class Sighting(NamedTuple):
     may_be_forged: bool = False
     is_waiting: bool = False
     has_answer: bool = False
+    is_one_way: bool = False
+    is_latecomer: bool = False
 
     @property
     def kind(self) -> str:
@@ -138,6 +140,7 @@ class TraceChecks:
             self._client.address, self._server, is_complete, self._findings, failure, self._is_located,
             has_handshake=connection.is_complete, may_be_forged=self._may_be_forged,
             is_waiting=connection.is_waiting, has_answer=connection.has_answer,
+            is_one_way=connection.is_one_way, is_latecomer=connection.is_latecomer,
         )  # fmt: skip
 
     def _working_steps(self) -> Iterator[Finding]:

@@ -26,7 +26,8 @@ SYN_REPEAT_MARGIN: Final = 0.25  # s; a client repeats a lost SYN after 1 s, whi
 
 @dataclass(slots=True)
 class Connection:
-    """`is_overdue`: it has had the time for an answer, and no packet of it was missed. `errors` quote its
+    """`is_overdue`: it has had the time for an answer, and no packet of it was missed. `is_latecomer`: no
+    packet was missed, but the watch ended before that time and before the connection did. `errors` quote its
     packets, and `error_traces` show what became of errors between the same hosts."""
 
     service: Service
@@ -35,6 +36,7 @@ class Connection:
     is_overdue: bool = False
     errors: list[IcmpError] = field(default_factory=list)
     error_traces: list[Trace] = field(default_factory=list)
+    is_latecomer: bool = False
 
     @property
     def client(self) -> Endpoint:
@@ -90,11 +92,14 @@ class Connection:
         return transfer.has_data(self.requests) or transfer.has_data(self.answers) or self.has_answer
 
     @property
+    def is_one_way(self) -> bool:
+        """Whether the client has delivered data that needs no answer."""
+        return transfer.is_one_way(self.requests, self.answers)
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the handshake is complete, and the client was not seen to get what it has asked for."""
-        is_due = (
-            self.has_data and not self.has_answer and not transfer.is_one_way(self.requests, self.answers)
-        )
+        is_due = self.has_data and not self.has_answer and not self.is_one_way
         return self.is_complete and (is_due or bool(self.too_big()))
 
     @property
@@ -158,6 +163,7 @@ def watch(
     for each in seen:
         began = next((trace.seen_at for trace in each.requests if not is_held_back(trace)), math.inf)
         each.is_overdue = tracer.is_complete and time.monotonic() - began >= timeout
+        each.is_latecomer = tracer.is_complete and not each.is_overdue and not each.has_ended
     return seen
 
 

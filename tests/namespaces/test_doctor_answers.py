@@ -2,8 +2,10 @@
 
 import asyncio
 import socket
+import time
 from contextlib import closing
 from functools import partial
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -12,6 +14,8 @@ from lab.generated_setups import Farm
 from lab.hidden_server import check_hidden_server
 from lab.site import TIMEOUT, VIP, doctor, outcomes
 from lab.visitors import visiting
+
+from keepalive_py.diagnosis.transfer import AT_ONCE
 
 
 def run(setup, method="NAT", version=4, noise=scanners.QUIET):
@@ -56,10 +60,35 @@ class Collector(asyncio.Protocol):
             self.transport.write(b"done")
 
 
+class SlowCollector(Collector):
+    """Closes a second after its client, or never if its server hangs."""
+
+    def __init__(self, farm, name):
+        self.farm = farm
+        self.name = name
+
+    def eof_received(self):
+        self.farm.transports.append(self.transport)  # or the garbage collector would close it
+        if self.name not in self.farm.hung:
+            asyncio.get_running_loop().call_later(1, self.transport.close)
+        return True
+
+
 def send_and_close(client):
     client.sendall(b"a line for the log")
     client.shutdown(socket.SHUT_WR)
     return client.recv(10) == b""
+
+
+def send_and_leave(client):
+    client.sendall(b"a line for the log", socket.MSG_MORE)  # it travels with the FIN
+    return True
+
+
+def ask_and_give_up(client):
+    client.sendall(b"a request that gets no answer")
+    time.sleep(3 * AT_ONCE)
+    return False
 
 
 def upload(client):
@@ -71,20 +100,42 @@ def upload(client):
     return client.recv(10) == b"done"
 
 
-@pytest.mark.parametrize("talk", [send_and_close, upload])
-def test_healthy_clients_that_get_no_early_answer_are_ok(tmp_path, monkeypatch, talk):
+def examine_collectors(tmp_path, talk, hung=()):
+    """Return whether each client was served, and the doctor's result."""
+
     def visit():
         with farm.client.call(socket.create_connection, (VIP[4], 80), TIMEOUT) as client:
             return talk(client)
 
-    monkeypatch.setattr(generated_setups, "_Application", lambda *_: Collector())
     with closing(Farm(tmp_path, "NAT", 4, "nftables")) as farm:
         farm.serve()
         farm.size = len(b"done")
         farm.warm_up()
+        farm.hung = set(hung)
         with visiting(visit) as served:
             result = farm.doctor("--wait", "30", "--timeout", "5")
+    return served, result
+
+
+@pytest.mark.parametrize("talk", [send_and_close, upload])
+def test_healthy_clients_that_get_no_early_answer_are_ok(tmp_path, monkeypatch, talk):
+    monkeypatch.setattr(generated_setups, "_Application", lambda *_: Collector())
+    served, result = examine_collectors(tmp_path, talk)
     assert (all(served), result["state"]) == (True, "ok"), result["summary"]
+
+
+@pytest.mark.parametrize(("hung", "state"), [((), "ok"), (("rs2",), "unknown")], ids=["healthy", "one hangs"])
+def test_a_one_way_service_that_always_has_open_connections(tmp_path, monkeypatch, hung, state):
+    monkeypatch.setattr(generated_setups, "_Application", SlowCollector)
+    _, result = examine_collectors(tmp_path, send_and_leave, hung)
+    assert result["state"] == state, result["summary"]
+
+
+def test_one_way_clients_do_not_hide_those_that_give_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(generated_setups, "_Application", lambda *_: Collector())
+    talks = cycle([send_and_leave, ask_and_give_up])
+    _, result = examine_collectors(tmp_path, lambda client: next(talks)(client))
+    assert result["state"] == "unknown", result["summary"]
 
 
 @pytest.mark.parametrize("silent", [{"rs2"}, {"rs1", "rs2"}], ids=["one", "all"])

@@ -158,7 +158,7 @@ def run():
         [*words, "--inside"],
         env=os.environ | {"PYTHONPATH": os.path.abspath(f"{__file__}/../../..")},
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=900,
-        # The scheduler may share the processors among sessions first. Each traced call waits for it twice.
+        # The scheduler may share the processors among sessions first, and a traced daemon needs many turns.
         start_new_session=True,
     )  # fmt: skip
     return done.returncode, done.stdout
