@@ -21,7 +21,7 @@ from lab.setups import (
     rule,
     running,
 )
-from lab.site import VIP, outcomes, service
+from lab.site import TIMEOUT, VIP, outcomes, service
 from lab.visitors import visiting
 
 from keepalive_py.kernel.nft_tracer import Tracer
@@ -38,6 +38,19 @@ def test_a_working_setup_keeps_its_address_and_raises_nothing_critical(tmp_path,
 @pytest.mark.parametrize("name", [name for name, setup in MISTAKES.items() if not setup.needs_ipvs])
 def test_a_mistake_is_named_and_leaves_a_master(tmp_path, name):
     check_mistake(tmp_path, name)
+
+
+def test_a_prefix_on_lo_stays_the_cause_when_the_partner_looks_like_a_second_master(tmp_path):
+    """The partner answers the ARP probes of each run, and the daemon takes the answers for claims."""
+
+    def is_taken_for_a_master():
+        pair.doctor()
+        return "vrrp_second_master" in pair.critical_problems()
+
+    with running(tmp_path, MISTAKES["the address on lo with /24"]) as pair:
+        eventually(is_taken_for_a_master, within=TIMEOUT, what=pair.daemon.tail)
+        result = pair.doctor()
+    assert (result["state"], result["cause"]["kind"]) == ("critical", "address_covers_server")
 
 
 @pytest.mark.parametrize("first", [0, 5])

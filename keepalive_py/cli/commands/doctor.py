@@ -124,7 +124,7 @@ def run(args: argparse.Namespace) -> int:
         examination = Examination(gaps=[str(error)])
     reports = (*examination.instances, *examination.reports)
     problems = [*(problem for report in reports for problem in report.problems()), *others]
-    cause = first_cause(problems)
+    cause = main_cause(problems)
     state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
     summary = (
         str(cause)
@@ -250,6 +250,16 @@ def conclude(
             not args.service or not problem.where or any(f"{name} " in f"{problem.where} " for name in names)
         )
     ]
+
+
+def main_cause(problems: Sequence[Problem]) -> Problem | None:
+    """Return the problem for the summary. With a prefix on `lo`, each node answers ARP for all addresses in
+    it, which looks like a second master. Then the prefix is named, with the severity of that symptom."""
+    cause = first_cause(problems)
+    prefix_on_lo = first_cause(problem for problem in problems if problem.kind == "address_covers_server")
+    if cause is not None and cause.kind == "vrrp_second_master" and prefix_on_lo is not None:
+        return replace(prefix_on_lo, severity=cause.severity)
+    return cause
 
 
 def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
