@@ -103,6 +103,15 @@ class Election:
             yield self._second_master(known)
         yield from (self._peers(), self._adverts(), self._address())
 
+    def rival_may_be_backup(self) -> bool:
+        """Tell whether a backup that is set up like this node would give the signs of a second master.
+        A host answers ARP for each address of a prefix on its loopback, but only a master advertises."""
+        if self.heard or not self._owners:
+            return False
+        links = self._host.links
+        prefixes = [own.network for index, own in self._host.addresses if links[index].is_loopback]
+        return all(any(address in prefix for prefix in prefixes) for address in self._owners.values())
+
     def _problem(
         self, step: Step, kind: str, what: str, evidence: str, remedy: str, *, is_critical: bool = False
     ) -> Finding:

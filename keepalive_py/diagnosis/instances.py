@@ -78,6 +78,7 @@ class InstanceDoctor:
                 of_adverts = [problem for problem in own if problem.kind not in STEPS]
                 election = Election(self._config, instance, host, self._wire, claims, before, row, is_whole)
                 report.findings += election.findings(diagnostics, of_adverts)
+                report.rival_may_be_backup = election.rival_may_be_backup()
                 for problem in own:
                     if problem.kind in STEPS:
                         report.findings.append(failed(STEPS[problem.kind], problem))

@@ -93,13 +93,15 @@ class StepResult:
 class Report:
     """The findings about one service or VRRP instance. `is_seen`: a client was seen to be served.
     `is_waiting`: clients complete their handshake, but none was seen to get an answer.
-    `gap`: why the result is unknown, although clients were served."""
+    `gap`: why the result is unknown, although clients were served.
+    `rival_may_be_backup`: the signs of a second master may be a backup's answers for a prefix on `lo`."""
 
     service: str
     findings: list[Finding] = field(default_factory=list)
     is_seen: bool = False
     is_waiting: bool = False
     gap: str = ""
+    rival_may_be_backup: bool = False
 
     def steps(self) -> list[StepResult]:
         """Return each step with its worst outcome, and the notes of that outcome."""

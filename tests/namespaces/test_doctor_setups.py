@@ -29,6 +29,11 @@ from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
+PREFIX_OF_ANOTHER_SUBNET = Setup(
+    config=service("NAT", servers=("10.4.0.11",)).replace(V, "10.4.0.100"),
+    nodes="ip address add 10.4.0.100/24 dev lo",
+)
+
 
 @pytest.mark.parametrize("name", [name for name, setup in WORKING.items() if not setup.needs_ipvs])
 def test_a_working_setup_keeps_its_address_and_raises_nothing_critical(tmp_path, name):
@@ -51,6 +56,34 @@ def test_a_prefix_on_lo_stays_the_cause_when_the_partner_looks_like_a_second_mas
         eventually(is_taken_for_a_master, within=TIMEOUT, what=pair.daemon.tail)
         result = pair.doctor()
     assert (result["state"], result["cause"]["kind"]) == ("critical", "address_covers_server")
+
+
+@pytest.mark.parametrize(
+    ("setup", "barred"),
+    [
+        pytest.param(MISTAKES["the address on lo with /24"], ["partner"], id="its adverts arrive"),
+        pytest.param(PREFIX_OF_ANOTHER_SUBNET, ["partner", "router"], id="the prefix lacks its address"),
+    ],
+)
+def test_a_prefix_on_lo_does_not_hide_a_true_second_master(tmp_path, setup, barred):
+    drops = {
+        "partner": rule("filter", "input", 0, "ip protocol 112 drop"),
+        "router": rule("filter", "forward", 0, "ip protocol 112 drop").replace("table ip", "table bridge"),
+    }
+
+    def is_known_to_the_daemon():
+        pair.doctor()  # without adverts, the answers to its ARP probes are the quickest sign
+        return "vrrp_second_master" in pair.critical_problems()
+
+    with running(tmp_path, setup) as pair:
+        for name in barred:
+            pair.hosts[name].output(["sh", "-ec", drops[name]])
+        eventually(lambda: len(pair.masters()) == 2, within=TIMEOUT, what=pair.daemon.tail)
+        eventually(is_known_to_the_daemon, within=TIMEOUT, what=pair.daemon.tail)
+        result = pair.doctor()
+    problems = [problem for step in result["services"][0]["steps"] for problem in step["problems"]]
+    assert "address_covers_server" in [problem["kind"] for problem in problems]
+    assert (result["state"], result["cause"]["kind"]) == ("critical", "vrrp_second_master")
 
 
 @pytest.mark.parametrize("first", [0, 5])

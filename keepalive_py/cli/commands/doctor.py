@@ -124,7 +124,7 @@ def run(args: argparse.Namespace) -> int:
         examination = Examination(gaps=[str(error)])
     reports = (*examination.instances, *examination.reports)
     problems = [*(problem for report in reports for problem in report.problems()), *others]
-    cause = main_cause(problems)
+    cause = main_cause(problems, examination.instances)
     state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
     summary = (
         str(cause)
@@ -252,12 +252,15 @@ def conclude(
     ]
 
 
-def main_cause(problems: Sequence[Problem]) -> Problem | None:
-    """Return the problem for the summary. With a prefix on `lo`, each node answers ARP for all addresses in
-    it, which looks like a second master. Then the prefix is named, with the severity of that symptom."""
+def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Problem | None:
+    """Return the problem for the summary. If a prefix on `lo` can explain what looks like a second master,
+    that is the prefix. It stays critical, because a second master is not ruled out."""
     cause = first_cause(problems)
+    if cause is None or cause.kind != "vrrp_second_master":
+        return cause
+    may_be_backup = any(report.rival_may_be_backup for report in instances if report.service == cause.where)
     prefix_on_lo = first_cause(problem for problem in problems if problem.kind == "address_covers_server")
-    if cause is not None and cause.kind == "vrrp_second_master" and prefix_on_lo is not None:
+    if may_be_backup and prefix_on_lo is not None:
         return replace(prefix_on_lo, severity=cause.severity)
     return cause
 
