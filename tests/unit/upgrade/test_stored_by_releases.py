@@ -21,6 +21,7 @@ from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.cluster import ledger, maintenance, nodes, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.position import Position
+from keepalive_py.cluster.roster import ROSTER, Roster
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
@@ -221,6 +222,10 @@ async def test_each_value_of_etcd_is_read(release, state):
     for key in [key for key in saved if key.startswith(ledger.RECORDS)]:
         name = key.removeprefix(ledger.RECORDS)
         assert '"by": "root"' in parsed(ledger.Ledger(None, state, "web", "lvs1"), ledger.RECORDS, name).value
+    entered = {key.removeprefix(ROSTER): item for key, item in (await read(ROSTER)).items.items()}
+    roster = Roster(None, present=tuple)
+    await roster.update(entered, is_complete=True)
+    assert list(roster.missing()) == sorted(entered)
     assert saved == {}
 
 
