@@ -161,7 +161,7 @@ class Assembly:
         self._holders = announcer, vrrp, bound
 
         # The clients.
-        tables = TableKeeper(dataplane)
+        tables = TableKeeper(dataplane, writer.wait_written)
         access = AccessLists(writer, source.fwmarks, capabilities, tables)
         balancer.desired.withheld = access.withheld
         limits = ServiceLimits(dataplane, capabilities, tables)
@@ -171,7 +171,7 @@ class Assembly:
                 capabilities, relay, tables, balancer.flow_expiry.reschedule_syns
             ),
             capabilities,
-            Pools(source.services, balancer.on_pools_changed, writer.wait_synced, balancer.check_again),
+            Pools(source.services, balancer.on_pools_changed, writer.wait_written, balancer.check_again),
             access.count_refused,
             limits.is_dropping,
         )

@@ -19,7 +19,7 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.kernel_resources import PRIVATE, TABLES
+from keepalive_py.kernel_resources import CLIENTS_TABLE, LIMITS_TABLE, PRIVATE, TABLES
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -27,20 +27,35 @@ from keepalive_py.system.switch_interval import short_switch_interval
 T = TypeVar("T")
 Repair = Callable[[], Awaitable[None]]
 
-INTERVAL: Final = 0.5  # s between two looks, each of which is one request while no table changes
+INTERVAL: Final = 0.5  # s between two looks
+# These take long to write on a large node, and clients are served without them.
+AFTER_SERVICES: Final = (LIMITS_TABLE, CLIENTS_TABLE)
 FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired", remedy="see the log")
 
 
 class TableKeeper:
-    """Runs while it has a table. Each owner reports the failures of its own."""
+    """Runs while it has a table. Each owner reports the failures of its own.
 
-    def __init__(self, dataplane: Dataplane) -> None:
+    `wait_written` returns when the dataplane has got the changes that are pending."""
+
+    def __init__(
+        self, dataplane: Dataplane, wait_written: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self._wait_written = wait_written
+        self._restoring: asyncio.Future[None] | None = None  # the services, after a foreign change
         self.on_foreign_change: list[Callable[[], None]] = []
         self._repairs: dict[str, tuple[Repair, float]] = {}
         self._due: dict[str, float] = {}
         self._loop: Condition | None = None
-        if (layer := snat_layer(dataplane)) is not None:
-            layer.on_foreign_change = self._on_foreign_change
+        self._layer = snat_layer(dataplane)
+        if self._layer is not None:
+            self._layer.on_foreign_change = self._on_foreign_change
+
+    def watch(self, table: NamedTable, namespace: str | None) -> None:
+        """Have the table read again only when another program has changed it. Raises OSError."""
+        monitor = self._layer.monitor if self._layer else None
+        if monitor is not None and monitor.namespace == namespace:
+            monitor.watch(table)
 
     def add(self, name: str, repair: Repair, every: float = INTERVAL) -> None:
         """Call `repair` so often, and at once when another program has changed a table of the dataplane."""
@@ -54,16 +69,30 @@ class TableKeeper:
         if not self._repairs and self._loop is not None:
             self._loop.cancel()
             self._loop = None
+            if self._restoring is not None:
+                self._restoring.cancel()
 
     def _on_foreign_change(self) -> None:
-        self._due.clear()
-        if self._loop is not None:
-            self._loop.wake()
+        if self._loop is not None and self._wait_written is not None and self._restoring is None:
+            self._restoring = asyncio.ensure_future(self._wait_written())
+            self._restoring.add_done_callback(self._on_restored)
+        self._look_now()
         for wake in self.on_foreign_change:
             wake()
 
+    def _on_restored(self, _: object) -> None:
+        self._restoring = None
+        self._look_now()
+
+    def _look_now(self) -> None:
+        self._due.clear()
+        if self._loop is not None:
+            self._loop.wake()
+
     async def _repair(self) -> None:
         for name in TABLES:
+            if self._restoring is not None and name in AFTER_SERVICES:
+                continue
             if name in self._repairs and (now := time.monotonic()) >= self._due.get(name, 0):
                 repair, every = self._repairs[name]
                 self._due[name] = now + every - INTERVAL
@@ -99,7 +128,9 @@ class KeptTable:
         """Make the table have just these objects; without chains, remove it."""
 
         if wanted is not self._written:
-            self.kernel = self.kernel or self._kind(self._name, namespace)
+            if self.kernel is None:
+                self.kernel = self._kind(self._name, namespace)
+                self._keeper.watch(self.kernel, namespace)
             self._written = None
             self._wanted = wanted
             await self.use(self._write)

@@ -197,6 +197,10 @@ class TableWriter:
         self.repair_requested = False  # whatever the policy says
         self.closed = False
         self._wake = asyncio.Event()
+        # Each is set at the end of its pass.
+        self._latest_pass = asyncio.Event()
+        self._latest_pass.set()
+        self._next_pass = asyncio.Event()
         self._lock = asyncio.Lock()
         self._idle = asyncio.Event()
         self._idle.set()
@@ -250,6 +254,11 @@ class TableWriter:
         """Wait until every pending change was applied or refused."""
         await self._idle.wait()
 
+    async def wait_written(self) -> None:
+        """Wait for the changes that are pending now, and not for later ones: on a busy node, some always
+        are."""
+        await (self._next_pass if self._wake.is_set() else self._latest_pass).wait()
+
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
         """Change nothing during the body, in which the desired table is incomplete."""
@@ -270,9 +279,14 @@ class TableWriter:
         self.read_timer.start()
         while True:
             await self._wake.wait()
-            self._wake.clear()
             async with self._lock:
-                await self._sync_once()
+                self._wake.clear()
+                self._latest_pass = self._next_pass
+                self._next_pass = asyncio.Event()
+                try:
+                    await self._sync_once()
+                finally:
+                    self._latest_pass.set()
             if not self._wake.is_set():
                 self.is_synced = True
                 self._idle.set()

@@ -10,7 +10,10 @@ import errno
 import os
 import re
 import socket
+import threading
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import netlink
@@ -39,6 +42,13 @@ def _note_absence() -> FeatureMissing:
     return FeatureMissing("nf_tables", NEEDS)
 
 
+class ChangeCount(NamedTuple):
+    """The changes that others have made to a table. It only serves for comparison with an earlier one."""
+
+    notified: int | None = None  # None without a monitor
+    unattributed: int = 0  # transactions whose table is unknown
+
+
 class NfTables:
     """A socket for nf_tables. `namespace` is as in `kernel.namespaces.run_in`."""
 
@@ -51,8 +61,11 @@ class NfTables:
         self.transactions = 0  # that were applied
         # Called before each transaction. If it returns True, no other may come between the two.
         self.prepare: Callable[[], bool] | None = None
+        self.monitor: NftablesMonitor | None = None  # see `NftablesMonitor.watch`
 
     def close(self) -> None:
+        if self.monitor is not None:
+            self.monitor.forget(self)
         self._socket.close()
 
     @property
@@ -64,6 +77,14 @@ class NfTables:
         """Return the number that the kernel raises with each transaction, on whichever table."""
         (body,) = self._dump(wire.message(wire.GET_GENERATION, netlink.NLM_F_ACK, b""))
         return int.from_bytes(dict(wire.attributes(body))[1])
+
+    def foreign_changes(self) -> ChangeCount:
+        """Return a value that stays the same until another socket changes the table. Without a monitor, a
+        change of any table counts."""
+        monitor = self.monitor
+        if monitor is not None:
+            return monitor.count(self.name)
+        return ChangeCount(unattributed=self.generation() - self.transactions)
 
     def table_flags(self, family: int = wire.NFPROTO_INET) -> dict[str, int]:
         """Return the flags of all tables of a family, by their names."""
@@ -147,51 +168,98 @@ class RulesUnsupported(KernelError):
 
 
 class NftablesMonitor:
-    """Notifies of changes that other programs make to our tables."""
+    """Tells which of our tables another program has changed. Lost notifications count for all of them.
 
-    def __init__(self, namespace: str | None, *ours: NfTables) -> None:
-        """Subscribe to the changes. `ours` send our own requests. Raises KeepaliveError, OSError."""
-        self._ours = ours
-        # A large set in another table has a notification for each element.
-        self._names = re.compile(b"|".join(re.escape(table.name.encode() + b"\0") for table in ours))
+    Any thread may use it. `on_change` gets the names of the tables, in the thread that has found the change.
+    """
+
+    def __init__(self, namespace: str | None, on_change: Callable[[set[str]], None]) -> None:
+        """Subscribe to the changes. Raises KeepaliveError, OSError."""
+        self.namespace = namespace
+        self._on_change = on_change
+        self._tables: list[NfTables] = []
+        self._names = re.compile(b"")
+        self._counts = Counter[str]()
+        self._count_unnotified: Callable[[], int] | None = None  # while it is paused
+        self._lock = threading.Lock()
         self._socket = _open(namespace, groups=1 << (wire.GROUP - 1))
-        with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
-            attach(duplicate, netlink.filter_out_ports([table.port for table in ours]))
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
     def close(self) -> None:
-        self._socket.close()
+        with self._lock:
+            for table in self._tables:
+                table.monitor = None
+            self._tables = []
+            self._socket.close()
+
+    def watch(self, table: NfTables) -> None:
+        """Watch a table until its socket is closed. What that socket sends is no foreign change."""
+        with self._lock:
+            self._select([*self._tables, table])
+            table.monitor = self
+
+    def forget(self, table: NfTables) -> None:
+        """Another program may get the port of its socket next."""
+        with self._lock:
+            table.monitor = None
+            if table in self._tables:
+                self._select([other for other in self._tables if other is not table])
+
+    def _select(self, tables: list[NfTables]) -> None:
+        with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
+            attach(duplicate, netlink.filter_out_ports([table.port for table in tables]))
+        # A large set in another table has a notification for each element.
+        self._names = re.compile(b"|".join(re.escape(table.name.encode() + b"\0") for table in tables))
+        self._tables = tables
 
     @contextlib.contextmanager
-    def paused(self, changed: Callable[[], None]) -> Iterator[None]:
-        """Spare the kernel a notification for each element of a large change of ours. Call `changed`
-        afterwards if another program has made any transaction meanwhile. Raises KernelError, OSError."""
+    def paused(self, writers: Sequence[NfTables]) -> Iterator[None]:
+        """Spare the kernel a notification for each element of a large change by these `writers`. Any other
+        transaction meanwhile counts for all tables. Raises KernelError, OSError."""
+        with contextlib.closing(NfTables(self.namespace)) as kernel:
 
-        def foreign_transactions() -> int:
-            return self._ours[0].generation() - sum(table.transactions for table in self._ours)
+            def count_others() -> int:
+                return kernel.generation() - sum(table.transactions for table in writers)
 
-        before = foreign_transactions()
-        self._socket.set_membership(wire.GROUP, False)
-        try:
-            yield
-        finally:
-            self._socket.set_membership(wire.GROUP, True)
-        if foreign_transactions() != before:
-            changed()
+            with self._lock:
+                before = count_others()
+                self._socket.set_membership(wire.GROUP, False)
+                self._count_unnotified = lambda: count_others() - before
+            try:
+                yield
+            finally:
+                with self._lock:
+                    self._count_unnotified = None
+                    self._socket.set_membership(wire.GROUP, True)
+                    if count_others() != before:
+                        self._note({table.name for table in self._tables})
 
-    def read_changes(self) -> bool:
-        """Read all notifications, and return whether another process changed our table. Lost
-        notifications count as a change."""
-        foreign = False
-        for message in self._socket.notifications(self._names):
-            foreign = foreign or message is None or self._is_foreign(message)
-        return foreign
+    def count(self, name: str) -> ChangeCount:
+        """Return the foreign changes of a table up to this moment."""
+        self.read_changes()
+        with self._lock:
+            unnotified = self._count_unnotified() if self._count_unnotified else 0
+            return ChangeCount(self._counts[name], unnotified)
 
-    def _is_foreign(self, message: netlink.Message) -> bool:
-        body = bytes(message.payload[netlink.NETFILTER.size :])
-        return any(wire.is_ours(body, table.name) for table in self._ours)
+    def read_changes(self) -> None:
+        """Read all notifications."""
+        with self._lock:
+            watched = {table.name for table in self._tables}
+            changed = set[str]()
+            for message in self._socket.notifications(self._names):
+                if message is None:
+                    changed = watched
+                elif changed != watched:
+                    name = wire.table_of(bytes(message.payload[netlink.NETFILTER.size :]))
+                    changed |= watched & {name}
+            self._note(changed)
+
+    def _note(self, changed: set[str]) -> None:
+        if changed:
+            self._counts.update(changed)
+            self._on_change(changed)
 
 
 def _open(namespace: str | None, groups: int = 0) -> NetlinkSocket:

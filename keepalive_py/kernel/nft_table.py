@@ -14,7 +14,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
-from keepalive_py.kernel.nft_socket import NfTables, RulesUnsupported
+from keepalive_py.kernel.nft_socket import ChangeCount, NfTables, RulesUnsupported
 from keepalive_py.kernel_resources import PRIVATE, Hook
 
 # For an unknown expression, hook or family, and before Linux 4.1 for our registers.
@@ -72,7 +72,7 @@ class NamedTable(NfTables):
         self.codec = TableCodec(name, family)
         self.owner_flags: int | None = None  # of the table, after `own`
         self._wanted = Objects()
-        self._compared = -1  # the generation in which the table was as wanted
+        self._compared: ChangeCount | None = None  # at which the table was as wanted
         self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
         self._is_replacing = False
         self._can_own = True
@@ -90,6 +90,7 @@ class NamedTable(NfTables):
         self._was_flushed |= bool(self._handle) and handle != self._handle
 
     def remove(self) -> None:
+        self._compared = None
         self._note_flush(handle := self.read_handle())
         if handle is not None:
             self.transact(self.codec.deletion())
@@ -140,7 +141,10 @@ class NamedTable(NfTables):
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the
         sets that packets fill keep theirs. Without `adopts`, a table that was there before us is replaced."""
-        self._wanted, self._compared = wanted, -1
+        if self.monitor is not None and self.is_intact() and self._change_elements(wanted):
+            return
+        self._wanted = wanted
+        self._compared = None
         if not adopts and self._handle is None and self.exists():
             self._handle = 0
         if wanted.chains:
@@ -148,13 +152,29 @@ class NamedTable(NfTables):
         else:
             self.remove()
 
+    def is_intact(self) -> bool:
+        """Return whether the table is known to be as `keep` has left it."""
+        return self._compared is not None and self._compared == self.foreign_changes()
+
+    def _change_elements(self, wanted: Objects) -> bool:
+        """Change an intact table without reading it. Return False if that is not enough."""
+        present = self._wanted
+        if replace(present, elements={}) != replace(wanted, elements={}):
+            return False
+        try:
+            self.transact(list(self.codec.changes(present, wanted)))
+        except (KernelError, OSError):
+            return False  # another program has just changed it, or `repair` meets the error too
+        self._wanted = wanted
+        return True
+
     def repair(self) -> bool:
         """Write again what other programs have changed since `keep`, and return whether there was any. This
-        costs one request while no table changes. Objects that the kernel cannot have are not sent again."""
+        reads nothing while the table is intact. Objects that the kernel cannot have are not sent again."""
         wanted = self._wanted
         if self._unsupported is not None and self._unsupported[0] is wanted:
             raise self._unsupported[1].with_traceback(None)
-        if not wanted.chains or (generation := self.generation()) == self._compared:
+        if not wanted.chains or (changes := self.foreign_changes()) == self._compared:
             return False
         old, messages = self.reusable(self.listing(), wanted), []
         if old is None:
@@ -165,7 +185,7 @@ class NamedTable(NfTables):
         except RulesUnsupported as error:
             self._unsupported = wanted, error
             raise
-        self._compared = generation + bool(messages)
+        self._compared = changes
         return bool(messages)
 
     def reusable(self, found: Listing, wanted: Objects) -> Objects | None:

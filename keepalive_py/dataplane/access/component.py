@@ -234,7 +234,7 @@ class AccessLists(Component):
         if self._tables is None:
             if not guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
-            self._tables = AccessTables(self._namespace)
+            self._tables = AccessTables(self._namespace, self._keeper.watch)
         self._configured = policies = source.by_service(in_ipvs=in_ipvs)
         self._lingering = self._leaving() if is_changing else self._existing(self._leaving())
         policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from itertools import islice
 from typing import Final
 
@@ -17,6 +17,7 @@ from keepalive_py.dataplane.access.rules import CLIENT_SETS, GUARDED, REFUSED, c
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
+from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE, SERVICES_TABLE
 from keepalive_py.plan.table import ServiceKey
@@ -25,22 +26,24 @@ MESSAGES: Final = 16  # of one transaction, which has to fit net.core.wmem_max i
 
 
 class AccessTables:
-    """`is_owned`: a firewall reload leaves the lists in force."""
+    """`is_owned`: a firewall reload leaves the lists in force. See `TableKeeper` for `watch`."""
 
-    def __init__(self, namespace: str | None) -> None:
+    def __init__(self, namespace: str | None, watch: Callable[[NamedTable, str | None], None]) -> None:
         self.is_owned = False
         self._namespace = namespace
         self._main, self._copy = _Table(ACCESS_TABLE, namespace), _Table(ACCESS_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
-        self._generation = -1  # of the kernel's tables before the last comparison
+        self._compared: ChangeCount | None = None  # before the last comparison
+        watch(self._main, namespace)
+        watch(self._copy, namespace)
 
     def close(self) -> None:
         self._main.close()
         self._copy.close()
 
     def write(self, wanted: Objects, *, may_own: bool = True) -> None:
-        self._wanted, self._generation = wanted, -1
+        self._wanted, self._compared = wanted, None
         self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
         self._in_use = [self._copy] * self.is_owned + [self._main] * bool(wanted.chains)
         for table in self._in_use:
@@ -52,17 +55,20 @@ class AccessTables:
     def is_replaced(self) -> bool:
         """Return whether the table is gone or another one. Any thread may call it."""
         with contextlib.closing(NamedTable(ACCESS_TABLE, self._namespace)) as table:
-            return table.read_handle() != self._main.written
+            is_replaced = table.read_handle() != self._main.written
+        if is_replaced:  # the kernel shows that a moment before it sends the notification
+            self._compared = None
+        return is_replaced
 
     def may_differ(self) -> bool:
-        return bool(self._in_use) and self._main.generation() != self._generation
+        return bool(self._in_use) and self._main.foreign_changes() != self._compared
 
     def repair(self) -> None:
         """Write again what another program has changed."""
         if self.may_differ():
-            generation = self._main.generation()
+            changes = self._main.foreign_changes()
             self._main.write(self._wanted)
-            self._generation = generation
+            self._compared = changes
 
     def refused(self) -> Counter[ServiceKey]:
         """Return the packets that were dropped."""

@@ -70,7 +70,8 @@ class SnatDataplane(Layer):
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: Callable[[], None] = lambda: None  # it may have hit other tables, too
         self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
-        self._monitor: NftablesMonitor | None = None
+        self.monitor: NftablesMonitor | None = None
+        self._watched: list[NfTables] = []  # the tables of the dataplane
         self._lock = asyncio.Lock()
 
     async def open(self) -> None:
@@ -93,24 +94,32 @@ class SnatDataplane(Layer):
     def _start_monitor(self, table: SnatTable) -> None:
         if self._on_change is None:
             return
-        try:
-            self._monitor = NftablesMonitor(self._namespace, table, *self.other_tables)
-        except (FeatureMissing, KernelError, OSError):
-            return  # the next reading finds the changes
-        asyncio.get_running_loop().add_reader(self._monitor, self._on_notification)
+        loop = asyncio.get_running_loop()
+        self._watched = [table, *self.other_tables]
+
+        def on_change(names: set[str]) -> None:
+            if any(watched.name in names for watched in self._watched):
+                loop.call_soon_threadsafe(self._on_notification)
+
+        # Without the monitor, the next reading finds the changes.
+        with contextlib.suppress(FeatureMissing, KernelError, OSError):
+            self.monitor = NftablesMonitor(self._namespace, on_change)
+            loop.add_reader(self.monitor, self.monitor.read_changes)
+            for watched in self._watched:
+                self.monitor.watch(watched)
 
     def _on_notification(self) -> None:
-        if self._monitor is not None and self._on_change is not None and self._monitor.read_changes():
-            self.on_foreign_change()
+        if self.monitor is not None and self._on_change is not None:
             self._on_change()
+            self.on_foreign_change()
 
     async def close(self) -> None:
         self._sysctls.keeper.close()
         await self.inner.close()
-        if self._monitor is not None:
-            asyncio.get_running_loop().remove_reader(self._monitor)
-            self._monitor.close()
-            self._monitor = None
+        if self.monitor is not None:
+            asyncio.get_running_loop().remove_reader(self.monitor)
+            self.monitor.close()
+            self.monitor = None
         if self._table is not None:
             self._table.close()
             self._table = None
@@ -119,6 +128,9 @@ class SnatDataplane(Layer):
 
     async def read(self) -> Table:
         async with self._lock:
+            if self.other_tables and not self.in_kernel:  # watch them from their first reading on
+                with contextlib.suppress(FeatureMissing, KernelError, OSError):
+                    self._opened()
             table = await self.inner.read()
             if self.in_kernel:
                 return table
@@ -161,9 +173,9 @@ class SnatDataplane(Layer):
         return refusals
 
     def _unwatched(self, steps: int) -> contextlib.AbstractContextManager[None]:
-        if steps < UNWATCHED_SIZE or self._monitor is None or self._on_change is None:
+        if steps < UNWATCHED_SIZE or self.monitor is None:
             return contextlib.nullcontext()
-        return self._monitor.paused(self._on_change)
+        return self.monitor.paused(self._watched)
 
     async def _apply_batch(self, steps: Sequence[Step]) -> list[StepError]:
         """Add source addresses, then change IPVS, then remove the source addresses of deleted services."""

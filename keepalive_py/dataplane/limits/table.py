@@ -113,7 +113,7 @@ class LimitTable(TimeoutTable):
         wanted = self._wanted
         if not isinstance(wanted, LimitObjects) or wanted.connections is None:
             return False
-        if self.generation() == self._compared:
+        if self.is_intact():
             return False
         present = self.reusable(self.listing(), wanted)
         self._filled &= set() if present is None else present.sets.keys()

@@ -21,6 +21,7 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
 from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Elements, Objects
+from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -47,7 +48,7 @@ class ServiceTable(NamedTable):
         self._namespace = namespace
         self._contents = Contents()
         self._is_read = False
-        self._generation = -1  # of the kernel, if no other socket has changed a table since the reading
+        self._read_at: ChangeCount | None = None
         self._free_numbers: Iterator[int] = count()
         # The persistent clients of servers with weight 0: their target, and when they part.
         self._parked: dict[ServiceKey, dict[bytes, tuple[bytes, float]]] = {}
@@ -71,8 +72,8 @@ class ServiceTable(NamedTable):
         return self._contents if self._is_read else self.read()
 
     def read(self) -> Contents:
-        generation = self.generation()
-        if generation == self._generation:
+        changes = self.foreign_changes()
+        if changes == self._read_at:
             return self._contents
         contents = contents_of(listing := self.listing())
         # A dump can skip elements while the kernel resizes their set: damage counts when it is seen twice.
@@ -83,20 +84,21 @@ class ServiceTable(NamedTable):
                 break
         used = {placed.number for placed in contents.services.values()}
         self._free_numbers = (number for number in count() if number not in used)
-        self._contents, self._generation, self._is_read = contents, generation, True
+        self._contents, self._read_at, self._is_read = contents, changes, True
         if listing.is_loaded and self.is_writer:
             self._restore_clients()
         return contents
 
     def remove(self) -> None:
         super().remove()
+        self._read_at = None
         self.read()
 
     def change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
         """Write or remove services, and return the errors of those that stay as they were. The table goes
         with its last service."""
         errors = self._change(entries)
-        if errors and self.generation() != self._generation:  # another program may have changed the table
+        if errors and self.foreign_changes() != self._read_at:  # another program may have changed the table
             self.read()
             errors = self._change({key: entries[key] for key in errors})
         if entries and not self.contents.services:
@@ -136,7 +138,7 @@ class ServiceTable(NamedTable):
         try:
             self._write([*messages, *clients[:MAX_CLIENT_MESSAGES]])
         except KernelError as error:
-            is_stale = error.errno != errno.EMSGSIZE and self.generation() != self._generation
+            is_stale = error.errno != errno.EMSGSIZE and self.foreign_changes() != self._read_at
             if len(batch) == 1 or is_stale:
                 return {key: error for key, _ in batch}
             return self._commit(batch[: len(batch) // 2]) | self._commit(batch[len(batch) // 2 :])
@@ -244,10 +246,13 @@ class ServiceTable(NamedTable):
     def _write(self, messages: list[bytes]) -> None:
         try:
             self.transact(messages)
+        except KernelError as error:
+            if error.errno == errno.ENOBUFS:  # the answer is lost, and the kernel may have applied it
+                self._read_at = None
+            raise
         except OSError as error:
             hint = "raise net.core.wmem_max" if error.errno == errno.EMSGSIZE else ""
             raise KernelError("change the nf_tables table", error.errno or errno.EIO, hint) from None
-        self._generation += bool(messages)
 
     def _forget_clients(self, placed: PlacedService) -> None:
         """Let the persistent clients of servers that left, or have weight 0, get another server."""

@@ -167,12 +167,17 @@ def attributes(raw: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def is_ours(body: bytes, table: str) -> bool:
-    """Return whether a message is about our table or a part of it. Every message has the table as first
-    attribute."""
+    """Return whether a message is about our table or a part of it."""
+    return table_of(body) == table
+
+
+def table_of(body: bytes) -> str | None:
+    """Return the table that a message is about. Every such message has it as its first attribute."""
     try:
-        return next(attributes(body), (0, b"")) == (1, table.encode() + b"\0")
+        number, name = next(attributes(body), (0, b""))
     except WireError:
-        return False
+        return None
+    return name.removesuffix(b"\0").decode(errors="replace") if number == 1 else None
 
 
 def decode_expressions(raw: bytes) -> Iterator[tuple[str, Fields]]:
