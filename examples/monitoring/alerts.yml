@@ -246,7 +246,7 @@ groups:
           description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
 
       - alert: AddressNotAnnounced
-        expr: keepalive_vip_state{state=~"not_announced|withdrawn"} == 1
+        expr: keepalive_vip_state{state=~"not_announced|last_resort|withdrawn"} == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -255,7 +255,7 @@ groups:
       - alert: AddressAnnouncedNowhere
         expr: >-
           count by (vip) (keepalive_vip_state)
-          unless on (vip) count by (vip) (keepalive_vip_state{state=~"announced|draining"} == 1)
+          unless on (vip) count by (vip) (keepalive_vip_state{state=~"announced|last_resort|draining"} == 1)
         for: 1m
         labels: {severity: page}
         annotations:

@@ -5,7 +5,7 @@
 | `component` | the component of the daemon, and the task that runs one `bgp_announcer` block |
 | `vip_states` | decides which addresses are announced, from `vips`, `service_status`, `policy` and `drains` |
 | `announcement` | all that is announced: these addresses, and the routes for the local addresses |
-| `vip_addresses` | puts that on interfaces |
+| `vip_addresses` | puts that on interfaces; `adoption` says which addresses of the host it may move |
 | `uplink_monitor` | reads links and neighbours (`neighbour_listener`); `uplink` derives the status |
 | `routing_monitor` | reads sessions and exports of the routing daemon; `export_monitor` finds mismatches |
 | `routing/` | a client for each routing daemon, and a feed if it does not read interfaces |
@@ -13,11 +13,11 @@
 | `render` | prints the configuration of a routing daemon from `templates/` |
 
 An address is on one of three interfaces: announced, announced with GRACEFUL_SHUTDOWN, or not announced. The
-local routes lead to a fourth, and are announced while it is up. The routing daemon is configured (`render`)
-to export by interface; after that it is only read. So addresses can move while it restarts, and they stay
-where they are while keepalive-py does.
+local routes lead to a fourth, and are announced while it is up. The routing daemon exports connected
+routes, by the user's file or by ours (`render`), and is only read. So addresses can move while it restarts,
+and they stay where they are while keepalive-py does.
 
-Only addresses that keepalive-py added are removed.
+Only addresses that keepalive-py added or adopted are removed.
 
 Standards: RFC 4271, RFC 8326 (graceful shutdown), RFC 2439 (damping).
 """

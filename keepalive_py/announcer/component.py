@@ -15,7 +15,9 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from keepalive_py.announcer.adoption import reserved_addresses
 from keepalive_py.announcer.drains import ConnectionMonitor
+from keepalive_py.announcer.policy import VISIBLE
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
@@ -35,7 +37,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
-from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.addresses import AddressState, Export, ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
 from keepalive_py.problem import Problem, merged
@@ -144,7 +146,8 @@ class Announcer(Component):
         if self.task is not None:
             for address, state in self.task.vips.states().items():
                 obstacle = self.task.vips.obstacle_of(address)
-                yield HeldAddress(address, AddressState(state.value), obstacle=obstacle)
+                export = None if state in VISIBLE else self.task.export_of(address)
+                yield HeldAddress(address, AddressState(state.value), obstacle=obstacle, export=export)
 
     def forget_withdrawals(self, since: float) -> None:
         """Drop the hold-down and the damping of withdrawals whose cause, a new configuration, is undone."""
@@ -221,6 +224,8 @@ class AnnouncerTask:
         except (KeepaliveError, OSError) as error:  # each update of the addresses tries again
             text = f"Announcer cannot prepare the interfaces: {error}; retrying"
             self.reporter.warn_once("address_update_failed", text)
+        with log.guard("the routing monitor"):
+            await self.routing.read_settings()  # before any address of the host is adopted
         loop = asyncio.get_running_loop()
         loop.add_reader(self._listener, self._on_kernel_change)
         self._tasks = [
@@ -253,12 +258,24 @@ class AnnouncerTask:
         self.block = block
         self.uplinks.configure(block)
         self.routing.configure(block)
-        self.vips.configure(config, block)
-        self.addresses.needs_update = True
+        self.vips.configure(config, block, self.addresses.announced_by_host())
+        self.addresses.configure(reserved_addresses(config, block, self.vips.configured))
         self.wake()
 
     def wake(self) -> None:
         self._wake.set()
+
+    def export_of(self, address: Address) -> Export:
+        """Return what is known of the route to an address that the node does not announce."""
+        if not self.addresses.is_withheld(address):
+            return Export(ExportState.PENDING, self.addresses.error)
+        if exporting := self.addresses.exporting_interfaces(address):
+            return Export(ExportState.EXPORTED, f"it is still on {', '.join(exporting)}")
+        export = self.routing.export_of(address, self.vips.policies[address].since)
+        others = self.addresses.other_interfaces(address)
+        if others and export.evidence:
+            return Export(export.state, f"{export.evidence}; {address} is also on {', '.join(others)}")
+        return export
 
     def problems(self) -> Iterator[Problem]:
         lost = {name: uplink for name, uplink in self.uplinks.status().items() if uplink["state"] != "up"}
@@ -288,7 +305,7 @@ class AnnouncerTask:
         before = self.vips.announcement
         self.vips.stop(keep_table=keep_table)
         if before.takes_answers and not self.vips.announcement.takes_answers:
-            await self.addresses.update(self.vips.announcement)
+            await self.addresses.update(self.vips.announcement, self.routing.settings.own_addresses)
             with log.guard("the routing monitor"):
                 await self.routing.wait_withdrawn(map(route_of, before.local.all), "local routes")
 
@@ -326,9 +343,12 @@ class AnnouncerTask:
             await self.connections.update(self.vips.draining_services())
         with self.reporter.report_errors("read the uplinks"):
             await self.uplinks.update(self.routing.sessions)
-        has_changed = self.vips.evaluate(self.uplinks.availability())
+        router = self.routing.settings
+        has_changed = self.vips.evaluate(
+            self.uplinks.availability(), has_last_resort=router.lowers_preference
+        )
         if has_changed or self.addresses.needs_update:
-            await self.addresses.update(self.vips.announcement)
+            await self.addresses.update(self.vips.announcement, router.own_addresses)
         if has_changed:
             self._changed.set()
             self._node.on_change()

@@ -18,5 +18,7 @@ def withdraw_left(state_directory: str) -> tuple[Outcome, bool]:
     ownership = Ownership(state_directory)
     ownership.load()
     with contextlib.closing(Rtnetlink()) as kernel:
-        outcome = AddressPlacement[Position](kernel, ownership, {}).place({})
+        placement = AddressPlacement[Position](kernel, ownership, {})
+        placement.adoptable = ownership.adopted
+        outcome = placement.place({})
         return outcome, kernel.set_down(LOCAL_INTERFACE)

@@ -10,6 +10,12 @@
 ```
 
 Nothing moves while the eligibility is unknown. NOT_ANNOUNCED becomes WITHDRAWN at once if it is drained.
+
+Every node with the same servers finds the same fault, so a withdrawal can leave an address without any node.
+An address that still serves somebody is therefore in the state LAST_RESORT in place of NOT_ANNOUNCED: while
+only a part of its services works, and while it is damped. Its route then has the low preference of a drain,
+and the switches decide whether another node is better. A wrong verdict costs moved connections, but no route.
+If the routing daemon cannot lower the preference, there is no such state.
 """
 
 from __future__ import annotations
@@ -30,9 +36,10 @@ class VipState(enum.Enum):
     ANNOUNCED = "announced"
     DRAINING = "draining"
     WITHDRAWN = "withdrawn"
+    LAST_RESORT = "last_resort"
 
 
-VISIBLE: Final = (VipState.ANNOUNCED, VipState.DRAINING)
+VISIBLE: Final = (VipState.ANNOUNCED, VipState.LAST_RESORT, VipState.DRAINING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +55,35 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class VipObservation:
-    """The input for one address. `quiet`: no new connections for `drain_quiet` seconds."""
+    """The input for one address. `quiet`: no new connections for `drain_quiet` seconds.
+
+    `usable`: whether it serves enough to be the last resort; None if the preference cannot be lowered.
+    `lacks_servers`: it is ineligible because of its real servers, which all nodes share."""
 
     eligible: Tristate
     drained: bool = False
     quiet: bool = False
+    usable: Tristate | None = None
+    lacks_servers: bool = False
+
+
+class Streak:
+    """The latest value of an observation, and since when it has had that value."""
+
+    __slots__ = ("_since", "value")
+
+    def __init__(self) -> None:
+        self.value = Tristate.UNKNOWN
+        self._since = 0.0
+
+    def update(self, value: Tristate, now: float) -> None:
+        if value is not self.value:
+            self.value = value
+            self._since = now
+
+    def since(self, value: Tristate) -> float:
+        """Return when it got this value, or infinity if it has another."""
+        return self._since if value is self.value else math.inf
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +100,12 @@ class VipPolicy:
 
     __slots__ = (
         "_damped",
-        "_eligible_since",
+        "_eligible",
+        "_has_last_resort",
         "_hold_until",
         "_penalty",
         "_penalty_at",
-        "_ineligible_since",
+        "_usable",
         "_last_withdrawal",
         "since",
         "state",
@@ -84,8 +116,9 @@ class VipPolicy:
         self.timing = timing
         self.state = state
         self.since = now
-        self._eligible_since: float | None = None
-        self._ineligible_since: float | None = None
+        self._eligible = Streak()
+        self._usable = Streak()
+        self._has_last_resort = False
         self._hold_until = -math.inf
         self._penalty = 0.0
         self._penalty_at = now
@@ -94,11 +127,14 @@ class VipPolicy:
 
     def evaluate(self, observation: VipObservation, now: float) -> bool:
         """Change the state if it is time to. Return whether it changed."""
-        self._update_eligibility(observation.eligible, now)
+        self._has_last_resort = observation.usable is not None
+        self._eligible.update(observation.eligible, now)
+        self._usable.update(observation.eligible if observation.usable is None else observation.usable, now)
         before = self.state
         {
             VipState.NOT_ANNOUNCED: self._not_announced,
             VipState.ANNOUNCED: self._announced,
+            VipState.LAST_RESORT: self._last_resort,
             VipState.DRAINING: self._draining,
             VipState.WITHDRAWN: self._withdrawn,
         }[before](observation, now)
@@ -106,14 +142,14 @@ class VipPolicy:
 
     def next_deadline(self, now: float) -> float:
         """Return when to call `evaluate` again if nothing else changes, or infinity."""
-        if self.state is VipState.NOT_ANNOUNCED and self._eligible_since is not None:
-            return max(
-                self._eligible_since + self.timing.announce_after, self._hold_until, self.damped_until(now)
-            )
-        if self.state in (VipState.ANNOUNCED, VipState.DRAINING) and self._ineligible_since is not None:
-            return self._ineligible_since + self.timing.withdraw_after
+        if self.state is VipState.NOT_ANNOUNCED:
+            return min(self._announcement_due(now), self._last_resort_due(now))
+        if self.state is VipState.ANNOUNCED:
+            return self._failure_due(self._eligible)
+        if self.state is VipState.LAST_RESORT:
+            return min(self._announcement_due(now), self._failure_due(self._usable))
         if self.state is VipState.DRAINING:
-            return self.since + self.timing.drain_time
+            return min(self.since + self.timing.drain_time, self._failure_due(self._usable))
         return math.inf
 
     def is_damped(self, now: float) -> bool:
@@ -132,23 +168,43 @@ class VipPolicy:
     def _not_announced(self, observation: VipObservation, now: float) -> None:
         if observation.drained:
             self._move(VipState.WITHDRAWN, now)
-        elif self._eligible_since is not None and self.next_deadline(now) <= now:
+        elif now >= self._announcement_due(now):
             self._move(VipState.ANNOUNCED, now)
+        elif now >= self._last_resort_due(now):
+            self._move(VipState.LAST_RESORT, now)
 
     def _announced(self, observation: VipObservation, now: float) -> None:
-        if self._is_ineligible(now):
-            self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
-            self._hold_until = now + self.timing.hold_down
-            self._add_penalty(now)
-            self._move(VipState.NOT_ANNOUNCED, now)
+        if now >= self._failure_due(self._eligible):
+            self._step_aside(observation, now)
         elif observation.drained:
             self._move(VipState.DRAINING, now)
 
+    def _step_aside(self, observation: VipObservation, now: float) -> None:
+        self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
+        self._hold_until = now + self.timing.hold_down
+        # Without a last resort, damping for a cause that all nodes share would leave the address to none.
+        if self._has_last_resort or not observation.lacks_servers:
+            self._add_penalty(now)
+        is_unusable = now >= self._failure_due(self._usable)
+        self._move(VipState.NOT_ANNOUNCED if is_unusable else VipState.LAST_RESORT, now)
+
+    def _last_resort(self, observation: VipObservation, now: float) -> None:
+        if now >= self._failure_due(self._usable):
+            self._hold_until = now + self.timing.hold_down
+            self._move(VipState.NOT_ANNOUNCED, now)
+        elif observation.drained:
+            self._move(VipState.DRAINING, now)
+        elif now >= self._announcement_due(now) or not self._has_last_resort:
+            self._move(VipState.ANNOUNCED, now)
+
     def _draining(self, observation: VipObservation, now: float) -> None:
-        if self._is_ineligible(now):
+        if now >= self._failure_due(self._usable):
             self._move(VipState.WITHDRAWN, now)
         elif not observation.drained:
-            self._move(VipState.ANNOUNCED, now)
+            is_fit = observation.eligible is Tristate.YES and not self.is_damped(now)
+            self._move(
+                VipState.ANNOUNCED if is_fit or not self._has_last_resort else VipState.LAST_RESORT, now
+            )
         elif observation.quiet or now >= self.since + self.timing.drain_time:
             self._move(VipState.WITHDRAWN, now)
 
@@ -160,22 +216,20 @@ class VipPolicy:
         self.state = state
         self.since = now
 
-    # Eligibility.
+    # When each change is due. Infinity means that the observations do not call for it.
 
-    def _update_eligibility(self, eligible: Tristate, now: float) -> None:
-        if eligible is not Tristate.YES:
-            self._eligible_since = None
-        elif self._eligible_since is None:
-            self._eligible_since = now
-        if eligible is not Tristate.NO:
-            self._ineligible_since = None
-        elif self._ineligible_since is None:
-            self._ineligible_since = now
+    def _announcement_due(self, now: float) -> float:
+        has_lasted_at = self._eligible.since(Tristate.YES) + self.timing.announce_after
+        return max(has_lasted_at, self._hold_until, self.damped_until(now))
 
-    def _is_ineligible(self, now: float) -> bool:
-        return (
-            self._ineligible_since is not None and now >= self._ineligible_since + self.timing.withdraw_after
-        )
+    def _last_resort_due(self, now: float) -> float:
+        is_second_best = self._eligible.value is Tristate.NO or self.is_damped(now)
+        if not (self._has_last_resort and is_second_best):
+            return math.inf
+        return max(self._usable.since(Tristate.YES) + self.timing.announce_after, self._hold_until)
+
+    def _failure_due(self, streak: Streak) -> float:
+        return streak.since(Tristate.NO) + self.timing.withdraw_after
 
     # Damping.
 

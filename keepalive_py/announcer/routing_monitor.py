@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement
-from keepalive_py.announcer.export_monitor import ExportMonitor, export_mismatches
+from keepalive_py.announcer.export_monitor import ExportMonitor, MismatchKind, export_mismatches
+from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import (
     Exports,
     Route,
+    RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
 )
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, RoutingDaemon
-from keepalive_py.problem import Problem, merged
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, Network, RoutingDaemon
+from keepalive_py.net import Address
+from keepalive_py.node.addresses import Export, ExportState
+from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system import log
 
 FAST_POLL_INTERVAL: Final = 0.1  # seconds, while a change of the exports is expected
@@ -30,7 +35,8 @@ class RoutingMonitor:
     """The BGP sessions of the routing daemon, and the routes that it exports over them.
 
     `announced` returns what should be exported. `on_session_change` is called when
-    the state of a session changed. Without `routing_daemon` in the block, nothing is known and checked."""
+    the state of a session, or the settings, changed. Without `routing_daemon` in the block, nothing is known
+    and checked."""
 
     def __init__(
         self,
@@ -54,6 +60,44 @@ class RoutingMonitor:
         self._monitor = ExportMonitor(block.confirm_time)
         self._poll_now = asyncio.Event()
         self._is_readable = False
+        self._asked_at = -math.inf  # when the last finished reading began
+        self._exported_networks: list[Network] = []
+        self._settings: RouterSettings | None = None
+        self._settings_due = -math.inf
+
+    @property
+    def settings(self) -> RouterSettings:
+        """Those of the last answer. Until the first, a block that can be rendered counts as rendered."""
+        return self._settings or RouterSettings(self._block.describes_routing_daemon)
+
+    async def read_settings(self) -> None:
+        """Read the settings if they are older than `poll`. Without an answer they stay as they are."""
+        if self.client is None or self._clock() < self._settings_due:
+            return
+        before = self.settings
+        with contextlib.suppress(RoutingDaemonError):  # the polling reports a daemon that does not answer
+            self._settings = await self.client.settings(self._block.drain_interface)
+            self._settings_due = self._clock() + self._block.poll
+        if self.settings != before:
+            self._on_session_change()
+
+    def export_of(self, address: Address, withdrawn_at: float) -> Export:
+        """Return what the routing daemon has said about an address since its withdrawal."""
+        if self.client is None:
+            return Export(ExportState.NOT_VERIFIED, "bgp_announcer names no `routing_daemon` to ask")
+        if self._asked_at < withdrawn_at:
+            return Export(ExportState.PENDING)
+        if not self._is_readable:
+            return Export(ExportState.NOT_VERIFIED, f"{self.name} does not answer")
+        sessions = sorted(name for name, routes in self.exports.items() if address in routes)
+        if sessions:
+            return Export(ExportState.EXPORTED, f"{self.name} exports it to {', '.join(sessions)}")
+        if not self.exports:
+            return Export(ExportState.NOT_VERIFIED, f"{self.name} has no established BGP session")
+        for network in self._exported_networks:
+            if address in network:
+                return Export(ExportState.NOT_VERIFIED, f"{self.name} still exports the network {network}")
+        return Export(ExportState.WITHDRAWN)
 
     def configure(self, block: BgpAnnouncer) -> None:
         self._block = block
@@ -67,13 +111,18 @@ class RoutingMonitor:
         """Read sessions and exports again and again, faster while a mismatch is new."""
         while self.client is not None:
             self._poll_now.clear()
+            began = self._clock()
             try:
                 self._update(*await self._read(self.client))
                 self._is_readable = True
+                self._asked_at = began
+                if self.exports:  # a routing daemon that is starting may not have read its file yet
+                    await self.read_settings()
                 self._reporter.condition.clear(self.name)
                 log.end_failure("the routing monitor")
             except RoutingDaemonError as error:
                 self._is_readable = False
+                self._asked_at = began
                 self._forget_sessions()
                 text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
                 what = "the routing daemon does not answer, so the addresses may not be announced"
@@ -112,6 +161,8 @@ class RoutingMonitor:
     def _update(self, sessions: list[Session], exports: Exports) -> None:
         before, self.sessions = self.sessions, {session.name: session for session in sessions}
         self.exports = exports
+        routes = frozenset().union(*exports.values())
+        self._exported_networks = [route for route in routes if isinstance(route, Network)]
         for session in sessions:
             if session.name not in before or before[session.name].established != session.established:
                 text = f"BGP session {session.name} to {session.neighbour} is {session.state.lower()}"
@@ -124,6 +175,10 @@ class RoutingMonitor:
 
     def _report_mismatches(self) -> None:
         wanted = self._announced().exports(frozenset().union(*self.exports.values()))
+        if not self.settings.lowers_preference:  # such a file may export the drain interface or not
+            for address, state in self._announced().vips.items():
+                if state is VipState.DRAINING:
+                    del wanted[address]
         mismatches = export_mismatches(wanted, self.sessions.values(), self.exports)
         new, ended = self._monitor.compare(mismatches, self._clock())
         for mismatch in new:
@@ -141,15 +196,29 @@ class RoutingMonitor:
 
     def problems(self) -> Iterator[Problem]:
         """Yield the signs of a file of the routing daemon that does not fit the configuration."""
-        remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
-        what = "the routing daemon does not export what the node announces"
-        texts = sorted(map(str, self._monitor.reported))
-        yield from merged(Problem("export_mismatch", what, text, remedy=remedy) for text in texts)
+        remedy = "correct its file, and have it load that"
+        if self._block.describes_routing_daemon and self.settings.lowers_preference:
+            remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
+        yield from merged(self._mismatch_problems(remedy))
         neighbours = {session.neighbour for session in self.sessions.values()}
         for peer in self._block.peers if self._is_readable else ():
             if peer.address not in neighbours:
                 what = f"the routing daemon has no session with {peer.address}"
                 yield Problem("peer_not_configured", what, f"peer {peer.name}", remedy=remedy)
+
+    def _mismatch_problems(self, file_remedy: str) -> Iterator[Problem]:
+        vips = self._announced().vips
+        for mismatch in sorted(self._monitor.reported, key=str):
+            if mismatch.kind is MismatchKind.STILL_EXPORTED and mismatch.address in vips:
+                what = "the switch still sends clients to this node"
+                remedy = (
+                    "delete the address from the host's other interfaces, and let the routing daemon export "
+                    "it only as a connected route"
+                )
+                yield Problem("export_mismatch", what, str(mismatch), "", remedy, Severity.CRITICAL)
+            else:
+                what = "the routing daemon does not export what the node announces"
+                yield Problem("export_mismatch", what, str(mismatch), remedy=file_remedy)
 
     def lost_sessions(self, lost_uplinks: Collection[str]) -> Iterator[Problem]:
         """Yield those that no other problem explains. Without `peer` blocks the routing daemon may have
@@ -178,5 +247,7 @@ class RoutingMonitor:
                 name: {"neighbour": str(session.neighbour), "state": session.state, "bfd": session.bfd}
                 for name, session in self.sessions.items()
             },
+            "knows_exports": self._is_readable,
+            "has_last_resort": self.settings.lowers_preference,
             "export_mismatches": sorted(map(str, self._monitor.reported)),
         }

@@ -61,9 +61,9 @@ class ServiceStatusReader:
     def _service(self, target: Target) -> ServiceStatus:
         service = self._services[target.index]
         quorum = service.is_up or (self._sorry_counts and bool(sorry_weight(service)))
-        return ServiceStatus(
-            str(target.key), quorum, self._is_checked(target.index, service), self._is_in_table(target)
-        )
+        is_checked = self._is_checked(target.index, service)
+        owner = service.vs.name or ""
+        return ServiceStatus(str(target.key), quorum, is_checked, self._is_in_table(target), owner)
 
     def _is_in_table(self, target: Target) -> bool | None:
         entry = self._source.table().get(target.table_key)

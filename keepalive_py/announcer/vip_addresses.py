@@ -4,18 +4,19 @@ interface to which its local routes lead."""
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
+from keepalive_py.announcer.adoption import BGP_PORT, router_addresses
 from keepalive_py.announcer.announcement import Announcement
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
-from keepalive_py.config.blocks.bgp_announcer import NO_INTERFACE, BgpAnnouncer
+from keepalive_py.config.blocks.bgp_announcer import HOLD_INTERFACE, NO_INTERFACE, BgpAnnouncer
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.address_ownership import Ownership
-from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position
+from keepalive_py.kernel.address_ownership import NamedPlace, Ownership
+from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position, Reading
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity
@@ -23,6 +24,7 @@ from keepalive_py.problem import Problem, Severity
 POSITIONS: Final = {
     VipState.NOT_ANNOUNCED: Position.HOLD,
     VipState.ANNOUNCED: Position.ANNOUNCE,
+    VipState.LAST_RESORT: Position.DRAIN,
     VipState.DRAINING: Position.DRAIN,
     VipState.WITHDRAWN: Position.HOLD,
 }
@@ -59,9 +61,39 @@ class VipAddresses:
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
             interfaces[Position.HOLD] = block.not_announced_interface
-        self._placement = AddressPlacement(kernel, self._ownership, interfaces, gap=delete_before_add)
+        kept_down = {HOLD_INTERFACE} & {block.not_announced_interface}
+        self._placement = AddressPlacement(
+            kernel, self._ownership, interfaces, gap=delete_before_add, kept_down=kept_down
+        )
+        self._interface = block.interface
+        self._exporting = frozenset((block.interface, block.drain_interface))
+        self._hold_interface = block.not_announced_interface
+        self._reading = Reading()
+        self._positions: dict[Address, Position] = {}  # at that reading
+        self._reserved: dict[Address, str] = {}  # those that must not be adopted, with the reason
+        self._of_router: set[Address] = set()
         self._drifted: frozenset[Address] = frozenset()
-        self._foreign: list[tuple[Address, str]] = []
+
+    def configure(self, reserved: Mapping[Address, str]) -> None:
+        self._reserved = dict(reserved)
+        self._of_router.clear()
+        self.needs_update = True
+
+    def announced_by_host(self) -> list[Address]:
+        """Return the addresses that other programs have put on the interface of announced addresses."""
+        return [address for address, names in self._reading.others.items() if self._interface in names]
+
+    def is_withheld(self, address: Address) -> bool:
+        """Return whether an update has tried to withdraw the address, and none has announced it since."""
+        return self._positions.get(address) is Position.HOLD
+
+    def exporting_interfaces(self, address: Address) -> list[str]:
+        """Return the interfaces with this address that the routing daemon is meant to export."""
+        return sorted(self._reading.interfaces_of(address) & self._exporting)
+
+    def other_interfaces(self, address: Address) -> list[str]:
+        """Return the interfaces with this address that are not the announcer's."""
+        return sorted(self._reading.interfaces_of(address) - self._exporting - {self._hold_interface})
 
     def problems(self) -> Iterator[Problem]:
         if self.error:
@@ -71,15 +103,33 @@ class VipAddresses:
         for address in sorted(self._drifted, key=str):
             what, remedy = "another program has moved it", "move it back, or set `drift repair`"
             yield Problem("address_misplaced", what, f"VIP {address}", remedy=remedy)
-        for address, name in self._foreign:
-            what, remedy = "another program has added it, so health does not move it", "delete it there"
-            yield Problem("address_misplaced", what, f"VIP {address} on {name}", remedy=remedy)
+        yield from self._immovable_addresses()
+
+    def _immovable_addresses(self) -> Iterator[Problem]:
+        reserved = self._reserved | router_addresses(self._of_router)
+        for address in self._positions:
+            for name in self.exporting_interfaces(address):
+                is_foreign = name in self._reading.others.get(address, ())
+                is_movable = not is_foreign or (address, name) in self._reading.adopted
+                if is_movable and not self.is_withheld(address):
+                    continue
+                what = "cannot be withdrawn, so health and drains do not move it"
+                severity = Severity.WARNING
+                if self.is_withheld(address):
+                    what = "should be withdrawn, but the routing daemon can still export it"
+                    severity = Severity.CRITICAL
+                remedy = "delete it there, or give it the prefix length of a host"
+                if address in reserved:
+                    remedy = "use separate addresses for the two jobs"
+                where = f"VIP {address} on {name}"
+                yield Problem("address_misplaced", what, where, reserved.get(address, ""), remedy, severity)
 
     async def load(self) -> Announcement:
         """Make the interfaces. Return what is announced already."""
         await self._kernel.run(self._ownership.load)
         await self._kernel.run(self._placement.prepare)
         positions = await self._kernel.run(self._placement.found)
+        self._reading = self._placement.reading
         vips = {
             address: VISIBLE_STATES[position]
             for address, position in positions.items()
@@ -88,9 +138,11 @@ class VipAddresses:
         local = (await self._kernel.run(self._kernel.links)).get(LOCAL_INTERFACE)
         return Announcement(vips, takes_answers=local is not None and local.up)
 
-    async def update(self, announcement: Announcement) -> None:
+    async def update(self, announcement: Announcement, of_router: Collection[Address] = ()) -> None:
         """Put every address on the interface of its state, and remove all others of ours. Without local
-        routes their interface stays as it is: the routing daemon may have those of an earlier file."""
+        routes their interface stays as it is: the routing daemon may have those of an earlier file.
+
+        `of_router` are the addresses that the routing daemon uses itself."""
         self.needs_update = False
         positions = {address: POSITIONS[state] for address, state in announcement.vips.items()}
         repair = self._drift.repairs()
@@ -99,7 +151,8 @@ class VipAddresses:
         try:
             if repair:
                 self._log_restored(await self._kernel.run(self._placement.restore_interfaces))
-            self._log_outcome(await self._kernel.run(self._placement.place, positions, repair=repair))
+            self._of_router.update(of_router)
+            await self._place(positions, repair=repair)
         except (KeepaliveError, OSError) as error:
             self.needs_update, self.error = True, str(error)
             self._reporter.warn_once("address_update_failed", f"Address update failed: {error}; retrying")
@@ -107,6 +160,42 @@ class VipAddresses:
                 await self._kernel.run(self._placement.prepare)
         if announcement.local.ranges and not announcement.takes_answers:
             await self._switch_local_routes(self._kernel.set_down)
+
+    async def _place(self, positions: dict[Address, Position], *, repair: bool) -> None:
+        """Raise KeepaliveError, OSError."""
+        placement = self._placement
+        candidates = self._adoption_candidates(positions)
+        await self._reserve_session_addresses(candidates, positions)
+        placement.adoptable = {place for place in candidates if place[0] not in self._of_router}
+        self._log_outcome(await self._kernel.run(placement.place, positions, repair=repair))
+        self._reading = placement.reading
+        self._positions = positions
+        if self._adoption_candidates(positions) - candidates:  # another program has just added one
+            await self._place(positions, repair=repair)
+            return
+        for problem in self._immovable_addresses():
+            self._reporter.warn_once("address_misplaced", str(problem))
+
+    def _adoption_candidates(self, addresses: Iterable[Address]) -> set[NamedPlace]:
+        candidates = set()
+        for address in addresses:
+            if address not in self._reserved:
+                names = self._reading.others.get(address, frozenset()) & self._exporting
+                candidates |= {(address, name) for name in names}
+        return candidates
+
+    async def _reserve_session_addresses(
+        self, candidates: Iterable[NamedPlace], positions: Mapping[Address, Position]
+    ) -> None:
+        """Look for BGP sessions when an address is adopted, and again before it is moved: the routing daemon
+        may have started later than we. The list of all sockets is too long to read at each update."""
+        if any(
+            (address, name) not in self._placement.adoptable
+            or positions[address] != self._positions.get(address)
+            for address, name in candidates
+            if address not in self._of_router
+        ):
+            self._of_router |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
 
     async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
         """A failure does not hold the addresses back. It shows as a wrong export."""
@@ -123,7 +212,7 @@ class VipAddresses:
 
     def _log_restored(self, interfaces: Iterable[str]) -> None:
         for name in interfaces:
-            text = f"Interface {name} was removed or set down by another program, restored"
+            text = f"Interface {name} was removed, set down or set up by another program, restored"
             self._reporter.log_event("vip_repaired", text)
             self._drift.report(text)
 
@@ -137,13 +226,7 @@ class VipAddresses:
                 text = f"VIP {address} was moved by another program, not restored (`drift report`)"
                 self._reporter.log_event("vip_drifted", text, vip=address, problem="address_misplaced")
                 self._drift.report(text)
-        self._drifted, self._foreign = frozenset(outcome.left), list(outcome.foreign)
-        for address, name in outcome.foreign:
-            self._reporter.warn_once(
-                "address_misplaced",
-                f"VIP {address} on {name} is not managed by keepalive-py, ignoring it",
-                address=str(address),
-            )
+        self._drifted = frozenset(outcome.left)
         self.error = next(iter(outcome.refused), "")
         for text in outcome.refused:
             self.needs_update = True

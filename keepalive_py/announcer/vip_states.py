@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
@@ -31,6 +31,10 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 
+# The reasons that a lack of working real servers gives. Overrides can empty the table without a lost quorum.
+SERVER_REASONS: Final = (EligibilityReason.QUORUM, EligibilityReason.TABLE)
+DAMPING_REMEDY: Final = "wait, or set `damping_half_life 0` and reload"
+
 
 class VipStates:
     """The state of every virtual address, and the reasons for it."""
@@ -49,6 +53,7 @@ class VipStates:
         self._vips: dict[Address, Vip] = {}
         self._services = self._status_reader()
         self._eligibilities: dict[Address, Eligibility] = {}
+        self._settled: set[Address] = set()  # all their services have been known at one time
         self._leaving: dict[Address, Drain] = {}
         self._held: dict[Address, list[ServiceStatus]] = {}
 
@@ -59,10 +64,10 @@ class VipStates:
             initial_check_timeout=self._block.initial_check_timeout,
         )
 
-    def configure(self, config: Config, block: BgpAnnouncer) -> None:
-        """Take the addresses of a configuration. New ones that are in the announcement, from an earlier
-        daemon, keep that state until they are evaluated."""
-        present = self.announcement.vips
+    def configure(self, config: Config, block: BgpAnnouncer, of_host: Iterable[Address] = ()) -> None:
+        """Take the addresses of a configuration. New ones that are announced already, by an earlier daemon or
+        as addresses `of_host`, keep that state until they are evaluated."""
+        present = {**dict.fromkeys(of_host, VipState.ANNOUNCED), **self.announcement.vips}
         self._block = block
         self._services = self._status_reader()
         self._vips = vips_of(config, block, self._source.fwmarks())
@@ -79,6 +84,11 @@ class VipStates:
             self.policies[address] = policy
         for address in self._eligibilities.keys() - self._vips.keys():
             del self._eligibilities[address]
+        self._settled &= self._vips.keys()
+
+    @property
+    def configured(self) -> Mapping[Address, Vip]:
+        return self._vips
 
     def hold(self) -> None:
         """Keep the status of the services until the next configuration. Uplinks and drains still count."""
@@ -128,12 +138,12 @@ class VipStates:
         deadlines = (policy.next_deadline(now) for policy in self.policies.values())
         return min([*deadlines, self._services.next_deadline()])
 
-    def evaluate(self, uplinks: Mapping[str, Tristate]) -> bool:
+    def evaluate(self, uplinks: Mapping[str, Tristate], *, has_last_resort: bool = False) -> bool:
         """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
-        each is up."""
+        each is up. `has_last_resort`: whether the routing daemon can lower the preference of a route."""
         required = modules(self._block.modules, self._source.module_status)
         for address in self.policies:
-            self._evaluate(address, uplinks, required)
+            self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
         return self._decide()
 
     def _decide(self) -> bool:
@@ -152,19 +162,38 @@ class VipStates:
         return "announced" if self.announcement.takes_answers else "not_announced"
 
     def _evaluate(
-        self, address: Address, uplinks: Mapping[str, Tristate], required: Mapping[str, Tristate]
+        self,
+        address: Address,
+        uplinks: Mapping[str, Tristate],
+        required: Mapping[str, Tristate],
+        *,
+        has_last_resort: bool,
     ) -> None:
         vip, policy = self._vips[address], self.policies[address]
         obstacle = self._node.obstacles.get(address, "")
         services = self._held[address] if self._held else self._services.services(vip)
-        status = VipStatus(services, vip.at_least, uplinks, required, obstacle)
+        is_starting = self._is_starting(address, services)
+        status = VipStatus(services, vip.at_least, uplinks, required, obstacle, is_starting)
         result = self._eligibilities[address] = eligibility(status)
+        usable = result.standing if has_last_resort else None
+        if usable is Tristate.NO and vip.at_least is None:
+            usable = eligibility(replace(status, at_least=1)).standing
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)
         before = policy.state
-        observation = VipObservation(result.standing, drain is not None, is_quiet)
+        observation = VipObservation(
+            result.standing, drain is not None, is_quiet, usable, lacks_servers=result.why in SERVER_REASONS
+        )
         if policy.evaluate(observation, self._source.clock()):
             self._log_change(address, before, result, drain)
+
+    def _is_starting(self, address: Address, services: Iterable[ServiceStatus]) -> bool:
+        if address in self._settled:
+            return False
+        if any(service.standing()[0] is Tristate.UNKNOWN for service in services):
+            return True
+        self._settled.add(address)
+        return False
 
     def _drain_of(self, address: Address) -> Drain | None:
         return self._leaving.get(address) or self._node.drains.of(address, time.time())
@@ -176,7 +205,7 @@ class VipStates:
         text = f"VIP {address} {before.value} -> {policy.state.value} ({result})"
         if drain is not None:
             text += f", drained by {drain.by or 'unknown'}" + (f": {drain.reason}" if drain.reason else "")
-        if policy.state is VipState.NOT_ANNOUNCED and policy.is_damped(self._source.clock()):
+        if self._damping(policy):
             text += ", damped"
         self._reporter.log_event(f"vip_{policy.state.value}", text, vip=address, reason=result.why.value)
 
@@ -184,6 +213,8 @@ class VipStates:
         """Yield the addresses that are held back by more than a drain or the usual delays."""
         for address, policy in self.policies.items():
             result = self._eligibilities.get(address)
+            if policy.state is VipState.LAST_RESORT and result is not None:
+                yield from self._last_resort_problems(address, result)
             if policy.state is not VipState.NOT_ANNOUNCED or result is None:
                 continue
             if result.why is EligibilityReason.FORWARDING:
@@ -193,12 +224,20 @@ class VipStates:
                 yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
             elif damping := self._damping(policy):
                 what = "is not announced, because it was withdrawn too often"
-                remedy = "wait, or set `damping_half_life 0` and reload"
-                yield Problem("address_damped", what, f"VIP {address}", damping, remedy)
+                yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
+
+    def _last_resort_problems(self, address: Address, result: Eligibility) -> Iterator[Problem]:
+        if result.standing is Tristate.NO:
+            what = f"is announced only as the last resort ({result.why.value})"
+            remedy = "mend the services that do not work, or set `rule any` in bgp_announcer"
+            yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
+        elif damping := self._damping(self.policies[address]):
+            what = "is announced only as the last resort, because it has failed too often"
+            yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
 
     def _damping(self, policy: VipPolicy) -> str:
         now = self._source.clock()
-        if policy.state is not VipState.NOT_ANNOUNCED or not policy.is_damped(now):
+        if policy.state not in (VipState.NOT_ANNOUNCED, VipState.LAST_RESORT) or not policy.is_damped(now):
             return ""
         return time.strftime(
             "damped until %H:%M:%S", time.localtime(time.time() + policy.damped_until(now) - now)

@@ -25,11 +25,11 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Vip:
-    """A virtual address of which `at_least` services need their quorum (0: all). `missing` are services that
-    its `vip` block names and that are not configured."""
+    """A virtual address of which `at_least` services need their quorum (0: all; None: it has no `rule`).
+    `missing` are services that its `vip` block names and that are not configured."""
 
     address: Address
-    at_least: int
+    at_least: int | None
     targets: tuple[Target, ...]
     missing: tuple[str, ...] = ()
 
@@ -69,8 +69,9 @@ def _vip(
     exception: AnnouncedVip | None,
 ) -> Vip:
     rule = block.rule if exception is None or exception.rule is None else exception.rule
+    at_least = None if rule is None else rule.at_least
     if exception is None or not exception.services:
-        return Vip(address, rule.at_least, tuple(targets))
+        return Vip(address, at_least, tuple(targets))
     selected: list[Target] = []
     missing: list[str] = []
     for name in exception.services:
@@ -78,7 +79,7 @@ def _vip(
         selected += named
         if not named:
             missing.append(str(name))
-    return Vip(address, rule.at_least, tuple(selected), tuple(missing))
+    return Vip(address, at_least, tuple(selected), tuple(missing))
 
 
 def _named(name: ServiceName, targets: list[Target], marks: Mapping[int, list[Target]]) -> Iterator[Target]:

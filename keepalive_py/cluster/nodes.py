@@ -69,7 +69,7 @@ class NodeDescription:
             "digest": configuration.digest,
             "refused": bool(configuration.refusal),
             "addresses": self._addresses_in(AddressState.SERVING),
-            "standby": self._addresses_in(AddressState.STANDBY),
+            "standby": self._addresses_in(AddressState.STANDBY, AddressState.LAST_RESORT),
             ADDRESS_FIELD: self._replication_address(),
             "servers": total,
             "pool": await self._pool_digest(configuration.digest),
@@ -81,8 +81,8 @@ class NodeDescription:
             "connection_rate": await self._rate.read(),
         }
 
-    def _addresses_in(self, state: AddressState) -> list[str]:
-        return sorted({str(held.address) for held in self._addresses() if held.state is state})
+    def _addresses_in(self, *states: AddressState) -> list[str]:
+        return sorted({str(held.address) for held in self._addresses() if held.state in states})
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all servers. Nodes with the same one can be compared."""

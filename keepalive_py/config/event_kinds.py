@@ -14,7 +14,8 @@ EVENT_KINDS: Final = (
     "server_withdrawn", "service_removed", "service_withdrawn", "slow_start", "sorry_server_in",
     "sorry_server_out", "step_refused", "still_exported", "uplink_degraded", "uplink_down", "uplink_up",
     "uplinks_back", "uplinks_degraded", "uplinks_lost", "vip_adopted", "vip_announced", "vip_draining",
-    "vip_drifted", "vip_not_announced", "vip_repaired", "vip_withdrawn", "vrrp_advert_refused",
+    "vip_drifted", "vip_last_resort", "vip_not_announced", "vip_repaired", "vip_withdrawn",
+    "vrrp_advert_refused",
     "vrrp_state", "weight_changed", "withdrawal_confirmed", "session_down", "session_up", "failover",
     "failback", "server_ejected", "server_readmitted",
 )  # fmt: skip

@@ -106,7 +106,9 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
         for file, mark in ADDRESS_RECORDS.items():
             record = address_ownership.Ownership(state.path, file)
             record.load()
-            outcome = AddressPlacement(kernel, record, {name: name for name in links}, mark=mark).place({})
+            placement = AddressPlacement(kernel, record, {name: name for name in links}, mark=mark)
+            placement.adoptable = record.adopted
+            outcome = placement.place({})
             if outcome.refused:
                 raise KeepaliveError("; ".join(outcome.refused))
             for address in outcome.moved:

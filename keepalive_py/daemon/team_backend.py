@@ -23,6 +23,7 @@ from keepalive_py.daemon.status.team_problems import problems_of
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.health.messages.names import vs_name
+from keepalive_py.node.component import Node
 
 __all__ = ["TeamBackend"]
 
@@ -59,7 +60,15 @@ class TeamBackend:
         return {spelling: value for spelling, value in by_service.items() if self._is_own(spelling)}
 
     def _problems(self) -> list[dict[str, str]]:
-        return [problem.as_json() for problem in problems_of(self._components.problems(), self._is_own)]
+        problems = problems_of(self._components.problems(), self._is_own, self._address_states())
+        return [problem.as_json() for problem in problems]
+
+    def _address_states(self) -> dict[str, str]:
+        """Return the states of those addresses of these services that BGP or VRRP brings to this node."""
+        states = self._components.get(Node).states()
+        services = self._select().services(self._balancer.services)
+        own = [address for service in services for address in service.virtual_addresses()]
+        return {str(address): states[address].value for address in own if address in states}
 
     def status(self) -> Json:
         balancer = self._balancer
@@ -79,6 +88,7 @@ class TeamBackend:
                 "drift": [],
             },
             "overrides": sum(service in spellings for service, _ in balancer.overrides.overrides.by_key),
+            "addresses": self._address_states(),
             "problems": self._problems(),
             "refused_packets": self._own_items(self._components.get(AccessLists).status()),
             "config_files": [],

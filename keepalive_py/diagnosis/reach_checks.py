@@ -34,8 +34,8 @@ def withdrawn_address(
     for index, own in host.addresses:
         link = host.links.get(index)
         if own.ip == service.address and link is not None and link.name in holders:
-            what = "is not announced, so the routers send its clients to other nodes, if there are any"
-            remedy = "keepalive-ctl announcer status tells whether it is drained or unhealthy"
+            what = "is withdrawn on this node; the doctor has not verified that the routers have followed"
+            remedy = "keepalive-ctl announcer status tells why, and whether it is still exported"
             yield failed(
                 Step.ADDRESS, Problem("address_withheld", what, where, f"it is on {link.name}", remedy)
             )

@@ -38,12 +38,13 @@ class EligibilityReason(enum.Enum):
 @dataclass(frozen=True, slots=True)
 class ServiceStatus:
     """One service. `all_checked`: all its checks have run. `in_table`: the kernel's table is as desired;
-    None while it is being written."""
+    None while it is being written. `owner` is the `name` of its virtual server, if it has one."""
 
     name: str
     quorum: bool
     all_checked: bool = True
     in_table: bool | None = True
+    owner: str = ""
 
     def standing(self) -> tuple[Tristate, EligibilityReason]:
         if not self.all_checked:
@@ -59,15 +60,17 @@ class ServiceStatus:
 
 @dataclass(frozen=True, slots=True)
 class VipStatus:
-    """The conditions for one address. `at_least`: how many of its services must be up (0: all). `uplinks`:
-    whether each is up; empty: not required. `modules`: whether each required one is loaded. `obstacle`: why
-    none of its services can be forwarded."""
+    """The conditions for one address. `at_least`: how many of its services must be up (0: all; None: all
+    of one owner). `uplinks`: whether each is up; empty: not required. `modules`: whether each required one is
+    loaded. `obstacle`: why none of its services can be forwarded. `is_starting`: some service has been
+    unknown ever since the address was configured."""
 
     services: Sequence[ServiceStatus]
-    at_least: int = 0
+    at_least: int | None = 0
     uplinks: Mapping[str, Tristate] = field(default_factory=dict)
     modules: Mapping[str, Tristate] = field(default_factory=dict)
     obstacle: str = ""
+    is_starting: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +99,21 @@ def _services(status: VipStatus) -> Eligibility:
     services = status.services
     if not services:
         return Eligibility(Tristate.NO, EligibilityReason.NO_SERVICE)
-    needed = status.at_least or len(services)
+    if status.at_least is not None:
+        return _at_least(services, status.at_least or len(services))
+    by_owner: dict[str, list[ServiceStatus]] = {}
+    for service in services:
+        by_owner.setdefault(service.owner, []).append(service)
+    results = [_at_least(owned, len(owned)) for owned in by_owner.values()]
+    is_any_served = any(result.standing is Tristate.YES for result in results)
+    unknown = [result for result in results if result.standing is Tristate.UNKNOWN]
+    # A starting node waits for all owners, or it would attract the clients of those that are not ready.
+    if unknown and (status.is_starting or not is_any_served):
+        return unknown[0]
+    return _at_least(services, 1 if is_any_served else len(services))
+
+
+def _at_least(services: Sequence[ServiceStatus], needed: int) -> Eligibility:
     results = [(service.name, *service.standing()) for service in services]
     up = sum(standing is Tristate.YES for _, standing, _ in results)
     unknown = [(name, why) for name, standing, why in results if standing is Tristate.UNKNOWN]

@@ -17,6 +17,7 @@ from keepalive_py.config.model import GroupMember, RealServer, VirtualServer
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.override import Override, permitted_weight
 from keepalive_py.health.verdict import Reason
+from keepalive_py.net import Address
 
 FULL: Final = 100  # percent of the weight
 
@@ -254,6 +255,14 @@ class ServiceState:
     def has_first_verdicts(self) -> bool:
         """Whether its quorum rests on knowledge: it has its servers, and all their checks have run."""
         return not self.awaits_first_servers and all(checker.has_run for checker in self.checkers())
+
+    def virtual_addresses(self) -> Iterator[Address]:
+        """Yield its address, or those of its group."""
+        if self.vs.endpoint is not None:
+            yield self.vs.endpoint.address
+        for member in self.members:
+            if member.addresses is not None:
+                yield from member.addresses.addresses()
 
     def checkers(self) -> Iterator[CheckerState]:
         for server in self.servers:

@@ -4,6 +4,9 @@ An address is ours if the file says so for its interface, or if it has the kerne
 Linux 5.18) on one of our interfaces. The file is valid for one boot: addresses do not survive a reboot, and
 another program may add the same address after it.
 
+The file also lists the addresses of the host that the daemon has adopted, so that they can be withdrawn after
+a crash.
+
 A disk that does not answer holds no address back. The record in memory counts, and the file follows.
 """
 
@@ -22,6 +25,7 @@ FILE: Final = Format("announcer.json", 2)
 BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 
 InterfacesByAddress = Mapping[Address, frozenset[str]]
+NamedPlace = tuple[Address, str]  # an address on the interface of that name
 
 
 class Ownership:
@@ -32,14 +36,17 @@ class Ownership:
         self.path = f"{directory}/{file}" if directory else None
         self._directory, self._file = directory, FILE.named(file)
         self.places: dict[Address, frozenset[str]] = {}
+        self.adopted: frozenset[NamedPlace] = frozenset()
         self._late_write: disk.Job[None] | None = None
 
     def load(self) -> None:
         """Read the record of this boot. Raises OSError."""
         self.places = {}
+        self.adopted = frozenset()
         if self.path is not None:
             load = partial(stored_files.load, self._directory, self._file, _parse)
-            self.places.update(disk.call(self.path, load, wait=disk.STALL_TIME) or ())
+            if record := disk.call(self.path, load, wait=disk.STALL_TIME):
+                self.places, self.adopted = record
 
     def interfaces(self) -> frozenset[str]:
         return frozenset(name for names in self.places.values() for name in names)
@@ -52,31 +59,41 @@ class Ownership:
         after = dict(self.places)
         for address, name in added:
             after[address] = after.get(address, frozenset()) | {name}
-        self._write(after)
+        self._write(after, self.adopted)
 
-    def replace_all(self, present: InterfacesByAddress) -> None:
+    def replace_all(self, present: InterfacesByAddress, adopted: Iterable[NamedPlace] = ()) -> None:
         """Record that exactly these addresses are present. Raises OSError."""
-        self._write(dict(present))
+        self._write(dict(present), frozenset(adopted))
 
-    def _write(self, after: dict[Address, frozenset[str]]) -> None:
+    def _write(self, after: dict[Address, frozenset[str]], adopted: frozenset[NamedPlace]) -> None:
         has_failed = self._late_write is not None and self._late_write.error is not None
-        if self.path is not None and (after != self.places or has_failed):
+        if self.path is not None and (after != self.places or adopted != self.adopted or has_failed):
             addresses = {str(address): sorted(names) for address, names in after.items() if names}
-            record = {"boot_id": boot_id(), "addresses": addresses}
+            record: Json = {"boot_id": boot_id(), "addresses": addresses}
+            if adopted:
+                record["adopted"] = sorted([str(address), name] for address, name in adopted)
             write = stored_files.start_save(self._directory, self._file, record)
             if write.wait(disk.BRIEF_WAIT):
                 write.result()
             self._late_write = write
         self.places = after
+        self.adopted = adopted
 
 
-def _parse(record: Json) -> list[tuple[Address, frozenset[str]]]:
+def _parse(record: Json) -> tuple[dict[Address, frozenset[str]], frozenset[NamedPlace]]:
     if typed(record["boot_id"], str) != boot_id():
-        return []
-    return parse_each(
+        return {}, frozenset()
+    places = parse_each(
         record["addresses"].items(),
         lambda entry: (parse_address(entry[0]), frozenset(map(str, typed(entry[1], list)))),
     )
+    adopted = parse_each(record.get("adopted", ()), _parse_place)
+    return dict(places), frozenset(adopted)
+
+
+def _parse_place(entry: list[str]) -> NamedPlace:
+    address, name = entry
+    return parse_address(typed(address, str)), typed(name, str)
 
 
 def boot_id() -> str:

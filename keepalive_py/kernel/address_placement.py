@@ -5,8 +5,12 @@ configuration names.
 
 A move adds the address first and then removes it: a routing daemon that sees the removal first withdraws the
 route for a moment. With `gap` the order is the other one. Every call of `place` repairs what other programs
-changed. An address that another program added is reported and not touched. On a link with neighbours,
-ours are announced when they are new, when the link comes up, and when it gets another MAC address.
+changed. An address that another program added is reported and not touched, unless it is `adoptable`. On a
+link with neighbours, ours are announced when they are new, when the link comes up, and when it gets another
+MAC address.
+
+An interface can be kept down. The kernel still delivers the packets to its addresses, and programs can bind
+them, but they are no connected routes, so no routing daemon exports them.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, S
 from typing import Generic, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.kernel.address_ownership import Ownership
+from keepalive_py.kernel.address_ownership import NamedPlace, Ownership
 from keepalive_py.kernel.codecs import rtnetlink as wire
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange
 from keepalive_py.kernel.links import InterfaceAddress, Link, Rtnetlink
@@ -48,9 +52,25 @@ class Outcome:
     refused: list[str] = field(default_factory=list)
 
 
+@dataclass(slots=True)
+class Reading:
+    """The names of the interfaces that have each address. `added` are those of the daemon, and `others` those
+    of other programs. `adopted` are the places among the latter that it treats as its own."""
+
+    added: dict[Address, frozenset[str]] = field(default_factory=dict)
+    others: dict[Address, frozenset[str]] = field(default_factory=dict)
+    adopted: set[NamedPlace] = field(default_factory=set)
+
+    def interfaces_of(self, address: Address) -> frozenset[str]:
+        return self.added.get(address, frozenset()) | self.others.get(address, frozenset())
+
+
 class AddressPlacement(Generic[P]):
     """Moves addresses between interfaces. `interfaces` has the name of the interface for each position,
-    `mark` is the kernel's mark for our addresses. All methods block (see `Rtnetlink.run`)."""
+    `mark` is the kernel's mark for our addresses. The interfaces in `kept_down` are down, and the others up.
+    An address at a place in `adoptable` is treated as ours, whoever added it.
+
+    All methods block (see `Rtnetlink.run`)."""
 
     def __init__(
         self,
@@ -60,12 +80,16 @@ class AddressPlacement(Generic[P]):
         *,
         mark: wire.Mark = wire.VIRTUAL,
         gap: bool = False,
+        kept_down: Collection[str] = (),
     ) -> None:
         self.kernel = kernel
         self.ownership = ownership
         self.interfaces = dict(interfaces)
         self.mark = mark
         self.gap = gap
+        self.kept_down = kept_down
+        self.adoptable: Collection[NamedPlace] = ()
+        self.reading = Reading()  # the last one
         self.last: dict[Address, P] = {}
         self._links: Mapping[str, Link] = {}  # at the last reading
         self._announced: dict[Link, set[Address]] = {}
@@ -73,13 +97,33 @@ class AddressPlacement(Generic[P]):
     def prepare(self) -> None:
         """Create the interfaces. Raises FeatureMissing, KernelError."""
         for name in self.interfaces.values():
-            self.kernel.ensure_dummy(name)
+            if name in self.kept_down:
+                self._keep_down(name)
+            else:
+                self.kernel.ensure_dummy(name)
+
+    def _keep_down(self, name: str) -> None:
+        link = self.kernel.links().get(name) or self.kernel.ensure_dummy(name)
+        if not link.up:
+            return
+        ours, _, index = self._read()
+        self.kernel.set_down(name)
+        # The kernel has dropped the IPv6 addresses, or with keep_addr_on_down their local routes.
+        steps = []
+        for address, names in ours.items():
+            if address.version == 6 and name in names:
+                steps += [Step(address, name, False, self.mark), Step(address, name, True, self.mark)]
+        self._send(steps, index, Outcome())  # `place` repeats and reports an addition that has failed
 
     def restore_interfaces(self) -> list[str]:
-        """Create the interfaces again that were deleted or set down, and return their names. Raises
+        """Restore the interfaces that were deleted, set down or set up, and return their names. Raises
         FeatureMissing, KernelError."""
         links = self.kernel.links()
-        missing = [name for name in self.interfaces.values() if name not in links or not links[name].up]
+        missing = [
+            name
+            for name in self.interfaces.values()
+            if name not in links or links[name].up == (name in self.kept_down)
+        ]
         if missing:
             self.prepare()
         return missing
@@ -104,9 +148,10 @@ class AddressPlacement(Generic[P]):
             current = ours.get(address, frozenset())
             if name is not None and name in foreign.get(address, ()):
                 outcome.foreign.append((address, name))
-            elif current == (frozenset() if name is None else frozenset((name,))):
+                name = None  # it is there already, but ours must still leave the other interfaces
+            if current == (frozenset() if name is None else frozenset((name,))):
                 continue
-            elif not repair and position is not None and self.last.get(address) == position:
+            if not repair and position is not None and self.last.get(address) == position:
                 outcome.left.append(address)
             else:
                 steps += _steps(address, current, name, self.mark)
@@ -118,7 +163,7 @@ class AddressPlacement(Generic[P]):
         if steps:
             self._run(steps, index, outcome)
             ours, _, _ = self._read()
-        self._remember(lambda: self.ownership.replace_all(ours), outcome)
+        self._remember(lambda: self.ownership.replace_all(self.reading.added, self.reading.adopted), outcome)
         self.last = dict(wanted)
         self._announce(ours, outcome)
         return outcome
@@ -192,14 +237,22 @@ class AddressPlacement(Generic[P]):
         managed = frozenset(self.interfaces.values())
         ours: dict[Address, frozenset[str]] = {}
         foreign: dict[Address, frozenset[str]] = {}
+        reading = Reading()
         for entry in self.kernel.addresses():
+            address = entry.address
             name = names.get(entry.ifindex, "")
-            if entry.length != entry.address.max_prefixlen:
+            is_host = entry.length == address.max_prefixlen
+            if is_host and self._is_ours(entry, name, managed):
+                _note(reading.added, address, name)
+                _note(ours, address, name)
                 continue
-            if self._is_ours(entry, name, managed):
-                ours[entry.address] = ours.get(entry.address, frozenset()) | {name}
-            elif name in managed:
-                foreign[entry.address] = foreign.get(entry.address, frozenset()) | {name}
+            _note(reading.others, address, name)
+            if is_host and (address, name) in self.adoptable:
+                reading.adopted.add((address, name))
+                _note(ours, address, name)
+            elif is_host and name in managed:
+                _note(foreign, address, name)
+        self.reading = reading
         return ours, foreign, index
 
     def _is_ours(self, entry: InterfaceAddress, name: str, managed: frozenset[str]) -> bool:
@@ -221,6 +274,10 @@ class Step:
 
     def __str__(self) -> str:
         return f"{'add' if self.add else 'remove'} {self.address} {'to' if self.add else 'from'} {self.name}"
+
+
+def _note(interfaces: dict[Address, frozenset[str]], address: Address, name: str) -> None:
+    interfaces[address] = interfaces.get(address, frozenset()) | {name}
 
 
 def _steps(address: Address, current: Iterable[str], name: str | None, mark: wire.Mark) -> list[Step]:

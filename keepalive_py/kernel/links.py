@@ -35,6 +35,7 @@ from keepalive_py.kernel.codecs.rtnetlink import (
     decode_place,
     encode_change,
 )
+from keepalive_py.kernel.listeners import addresses_using
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket, ReceiveOverflow
 from keepalive_py.net import Address
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -134,6 +135,10 @@ class Rtnetlink:
         """Return the IPv4 and IPv6 addresses of all interfaces."""
         messages = _dump("read the addresses", lambda route: route.get_addr())
         return [_interface_address(message) for message in messages if message["family"] in IP_FAMILIES]
+
+    def addresses_using(self, port: int) -> set[Address]:
+        """Return the addresses of this host that have a TCP socket with this port at either end."""
+        return addresses_using(port)
 
     def neighbour(self, address: Address, ifindex: int) -> Neighbour | None:
         """Return one entry of the neighbour table, if there is one."""

@@ -1,4 +1,4 @@
-"""The listening sockets of the calling thread's network namespace, from /proc/net (proc_net(5))."""
+"""The sockets of the calling thread's network namespace, from /proc/net (proc_net(5))."""
 
 from __future__ import annotations
 
@@ -28,21 +28,37 @@ class Listener(NamedTuple):
 
 
 def listeners(protocol: Protocol) -> Iterator[Listener]:
-    """Raises OSError. Addresses are listed as words of 32 bits in the byte order of the host."""
+    """Raises OSError."""
     for suffix in ("", "6"):
-        with (
-            contextlib.suppress(FileNotFoundError),
-            (thread_net() / f"{protocol.name.lower()}{suffix}").open() as lines,
-        ):
-            for words in map(str.split, islice(lines, 1, None)):
-                if words[3] == LISTENING[protocol]:
-                    text, port = words[1].split(":")
-                    numbers = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
-                    address = ip_address(struct.pack(f"={len(numbers)}I", *numbers))
-                    endpoint = Endpoint(getattr(address, "ipv4_mapped", None) or address, int(port, 16))
-                    yield Listener(protocol, endpoint, int(words[9]))
-                elif protocol is Protocol.TCP:  # listeners come first
-                    break
+        for words in _rows(f"{protocol.name.lower()}{suffix}"):
+            if words[3] == LISTENING[protocol]:
+                yield Listener(protocol, _endpoint(words[1]), int(words[9]))
+            elif protocol is Protocol.TCP:  # listeners come first
+                break
+
+
+def addresses_using(port: int) -> set[Address]:
+    """Return the local addresses of the TCP sockets that have this port at either end. Raises OSError."""
+    ending = f":{port:04X}"
+    addresses = set()
+    for table in ("tcp", "tcp6"):
+        for _, local, remote, *_ in _rows(table):
+            if local.endswith(ending) or remote.endswith(ending):
+                addresses.add(_endpoint(local).address)
+    return addresses
+
+
+def _rows(table: str) -> Iterator[list[str]]:
+    with contextlib.suppress(FileNotFoundError), (thread_net() / table).open() as lines:
+        yield from map(str.split, islice(lines, 1, None))
+
+
+def _endpoint(word: str) -> Endpoint:
+    """Addresses are listed as words of 32 bits in the byte order of the host."""
+    text, port = word.split(":")
+    numbers = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
+    address = ip_address(struct.pack(f"={len(numbers)}I", *numbers))
+    return Endpoint(getattr(address, "ipv4_mapped", None) or address, int(port, 16))
 
 
 def own_inodes() -> set[int]:

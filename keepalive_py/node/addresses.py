@@ -9,28 +9,47 @@ from typing import Protocol
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
-__all__ = ["AddressHolder", "AddressState", "Fitness", "HeldAddress"]
+__all__ = ["AddressHolder", "AddressState", "Export", "ExportState", "Fitness", "HeldAddress"]
 
 
 class AddressState(enum.Enum):
     """From most traffic to least. The values are those of the API."""
 
     SERVING = "announced"  # by BGP, or as VRRP master
+    LAST_RESORT = "last_resort"  # by BGP, with a low preference
     DRAINING = "draining"
     STANDBY = "standby"  # takes over when the node that serves it leaves
     UNFIT = "not_announced"
     DRAINED = "withdrawn"
 
 
+class ExportState(enum.Enum):
+    """What has become of the route to an address that the node has withdrawn. The values are those of the
+    API."""
+
+    PENDING = "pending"  # the routing daemon was not asked yet
+    EXPORTED = "exported"
+    WITHDRAWN = "withdrawn"
+    NOT_VERIFIED = "not_verified"
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    state: ExportState
+    evidence: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class HeldAddress:
     """`is_exclusive`: one node serves it at a time. `obstacle` is why this node could not serve it, whatever
-    drains and delays make of its state; "" if it could, or if that is not known yet."""
+    drains and delays make of its state; "" if it could, or if that is not known yet. `export` is set
+    while a routing daemon should not export it."""
 
     address: Address
     state: AddressState
     is_exclusive: bool = False
     obstacle: str = ""
+    export: Export | None = None
 
 
 @dataclass(frozen=True, slots=True)

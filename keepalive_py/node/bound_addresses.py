@@ -22,9 +22,9 @@ from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.kernel.codecs.rtnetlink import Mark
-from keepalive_py.kernel.links import InterfaceAddress, Listener, Rtnetlink
+from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.net import Address
-from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.node.addresses import AddressState, Export, ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.system import disk, log
@@ -37,15 +37,7 @@ FILE: Final = "bound_addresses.json"
 MARK: Final = Mark(0x4E)
 KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
-
-
-class _Placement(AddressPlacement[str]):
-    """Each interface is a position. The addresses in `configured` are ours, whoever added them."""
-
-    configured: frozenset[tuple[Address, str]] = frozenset()
-
-    def _is_ours(self, entry: InterfaceAddress, name: str, managed: frozenset[str]) -> bool:
-        return (entry.address, name) in self.configured or super()._is_ours(entry, name, managed)
+UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask the routing daemon")
 
 
 class BoundAddresses(Component):
@@ -64,7 +56,7 @@ class BoundAddresses(Component):
         self._ownership = Ownership(directory, FILE)
         self._has_record = False
         self._bound: list[ServiceState] = []
-        self._placement: _Placement | None = None
+        self._placement: AddressPlacement[str] | None = None
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._condition = Condition()
@@ -85,7 +77,7 @@ class BoundAddresses(Component):
             await self._load_ownership()
             if not self._bound and not self._ownership.places:
                 return
-            self._placement = _Placement(Rtnetlink(), self._ownership, {}, mark=MARK)
+            self._placement = AddressPlacement(Rtnetlink(), self._ownership, {}, mark=MARK)
             self._task = start_loop(self._follow, self.name)
         await self._place(self._wanted())
 
@@ -134,7 +126,8 @@ class BoundAddresses(Component):
                 yield HeldAddress(address, AddressState.SERVING)
             else:
                 is_drained = any(self._node.drains.of(name, now) for name in (None, address))
-                yield HeldAddress(address, AddressState.DRAINED if is_drained else AddressState.UNFIT)
+                state = AddressState.DRAINED if is_drained else AddressState.UNFIT
+                yield HeldAddress(address, state, export=UNASKED)
 
     def wake(self) -> None:
         self._changed.set()
@@ -180,7 +173,7 @@ class BoundAddresses(Component):
         configured = frozenset(place for service in self._bound for place in self._own_places(service))
 
         def place() -> tuple[list[str], set[Address]]:
-            placement.configured = configured
+            placement.adoptable = configured
             names = {name for _, name in configured} | self._ownership.interfaces()
             placement.interfaces = {name: name for name in names}
             before = placement.found()
@@ -214,8 +207,4 @@ class BoundAddresses(Component):
 
 def _places(service: ServiceState) -> Iterator[tuple[Address, str]]:
     device = service.vs.vip_device or ""
-    if service.vs.endpoint is not None:
-        yield service.vs.endpoint.address, device
-    for member in service.members:
-        if member.addresses is not None:
-            yield from ((address, device) for address in member.addresses.addresses())
+    return ((address, device) for address in service.virtual_addresses())

@@ -20,15 +20,17 @@ class Peer:
 
 
 def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
-    """Return why this node must stay, or "". Each address that it serves needs `minimum` other nodes."""
+    """Return why this node must stay, or "". Each address that it serves needs `minimum` other nodes. A
+    node that is only the last resort can replace another such node, but not a better one."""
     for held in addresses:
-        if held.state is not AddressState.SERVING:
+        if held.state not in (AddressState.SERVING, AddressState.LAST_RESORT):
             continue
         address = str(held.address)
+        counts_standby = held.is_exclusive or held.state is AddressState.LAST_RESORT
         others = [
             peer.name
             for peer in peers
-            if address in peer.serving or (held.is_exclusive and address in peer.standby)
+            if address in peer.serving or (counts_standby and address in peer.standby)
         ]
         if len(others) < minimum:
             verb = "can be taken over" if held.is_exclusive else "is announced"

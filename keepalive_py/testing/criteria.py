@@ -33,7 +33,13 @@ HEALTH_FIELDS: Final = {
     for name, each in vars(events).items()
     if isinstance(each, type) and issubclass(each, events.Event) and each not in BASE_FIELDS
 }
-VIP_STATE_KINDS: Final = ("vip_announced", "vip_draining", "vip_withdrawn", "vip_not_announced")
+VIP_STATE_KINDS: Final = (
+    "vip_announced",
+    "vip_last_resort",
+    "vip_draining",
+    "vip_withdrawn",
+    "vip_not_announced",
+)
 OPERATOR_FIELDS: Final = {
     "override_set": ("service", "server", "reason"),
     **dict.fromkeys(("override_deleted", "override_expired"), ("service", "server", "reason")),

@@ -134,6 +134,10 @@ class MemoryNetwork(Rtnetlink):
             for entry in self.machine.addresses.values()
         ]
 
+    def addresses_using(self, port: int) -> set[Address]:
+        """Return none: the machine has no sockets."""
+        return set()
+
     def neighbour(self, address: Address, ifindex: int) -> Neighbour | None:
         return self._neighbours.get((address, ifindex))
 

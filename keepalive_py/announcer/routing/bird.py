@@ -17,6 +17,7 @@ from keepalive_py.announcer.routing.client import (
     REPLY_TIMEOUT,
     Exports,
     Route,
+    RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
@@ -31,6 +32,8 @@ from keepalive_py.system.unix_sockets import connect_unix
 SOCKET: Final = "/run/bird/bird.ctl"
 END: Final = re.compile(rb"^[0-9]{4} .*\n", re.MULTILINE)
 PROTOCOL, ROUTE, RESTRICTED, FIRST_ERROR = 1002, 1007, 16, 8000  # codes
+DRAIN_PROTOCOL: Final = "vips_drain"  # BIRD does not show its filters, so this name stands for their rule
+OWN_ADDRESS: Final = re.compile(r"\s*(?:Router ID is|Source address:)\s+([^\s%]+)")
 
 Line = tuple[int, str]  # code and text
 
@@ -48,6 +51,10 @@ class Client(RoutingDaemonClient):
     async def exported(self, sessions: Sequence[Session]) -> Exports:
         replies = await self.query(*(f"show route export {symbol(session.name)}" for session in sessions))
         return await parse_in_thread("BIRD", parse_exports, sessions, replies)
+
+    async def settings(self, drain_interface: str) -> RouterSettings:
+        status, protocols = await self.query("show status", "show protocols all")
+        return await parse_in_thread("BIRD", parse_settings, status + protocols)
 
     async def query(self, *commands: str) -> list[list[Line]]:
         """Return the reply to each command. Raise RoutingDaemonError."""
@@ -90,6 +97,19 @@ def parse_lines(reply: bytes) -> list[Line]:
         else:
             lines.append((code, text[1:]))
     return lines
+
+
+def parse_settings(lines: Sequence[Line]) -> RouterSettings:
+    """Parse `show status` and `show protocols all`."""
+    has_drain_protocol = False
+    addresses = set()
+    for code, text in lines:
+        words = text.split()
+        if code == PROTOCOL and words[:1] == [DRAIN_PROTOCOL]:
+            has_drain_protocol = "up" in words
+        elif match := OWN_ADDRESS.match(text):
+            addresses.add(address_or_none(match[1]))
+    return RouterSettings(has_drain_protocol, frozenset(filter(None, addresses)))
 
 
 def parse_sessions(lines: Sequence[Line], bfd: dict[Address, str]) -> Iterator[Session]:

@@ -44,6 +44,15 @@ class Session:
     bfd: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class RouterSettings:
+    """What the announcer needs to know of a routing daemon's configuration. `lowers_preference`: it has a
+    rule for the drain interface. `own_addresses` are its router ID and the sources of its sessions."""
+
+    lowers_preference: bool
+    own_addresses: frozenset[Address] = frozenset()
+
+
 class RoutingDaemonClient(abc.ABC):
     """Reads the state of a routing daemon and never changes it. All methods raise RoutingDaemonError.
 
@@ -64,6 +73,10 @@ class RoutingDaemonClient(abc.ABC):
     @abc.abstractmethod
     async def exported(self, sessions: Sequence[Session]) -> Exports:
         """Return the routes that are sent over these sessions, which are established."""
+
+    async def settings(self, drain_interface: str) -> RouterSettings:
+        """Return its settings. By default our feed gives it the routes, and sets their preference."""
+        return RouterSettings(lowers_preference=True)
 
 
 async def parse_in_thread(source: str, parse: Callable[..., T], *replies: Any) -> T:

@@ -1,13 +1,15 @@
 """FRR, read over the vty sockets of its daemons in JSON. The group frrvty may do that.
 
 The protocol is that of vtysh(1): a command and a NUL byte are sent, the reply ends with three NUL bytes and a
-status. bgpd is read in view mode, which cannot change anything. bfdd lists its peers in enable mode only.
+status. Sessions and routes are read in view mode, which cannot change anything. The configuration of bgpd and
+the peers of bfdd are shown in enable mode only.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +19,7 @@ from keepalive_py.announcer.routing.client import (
     REPLY_TIMEOUT,
     Exports,
     Route,
+    RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
@@ -31,6 +34,7 @@ DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
 SUCCESS, WARNING = 0, 1  # status; bgpd warns if a neighbour was removed since it was listed
 FAMILIES: Final = {"ipv4Unicast": 4, "ipv6Unicast": 6}
+OWN_ADDRESS: Final = re.compile(r"^ +(?:bgp router-id|neighbor \S+ update-source) (\S+)", re.MULTILINE)
 
 
 class Client(RoutingDaemonClient):
@@ -64,21 +68,27 @@ class Client(RoutingDaemonClient):
         )
         return await parse_in_thread("FRR", parse_exports, [name for name, _ in tables], replies)
 
+    async def settings(self, drain_interface: str) -> RouterSettings:
+        _, config, route_maps = await self._ask("bgpd", ("enable", "show running-config", "show route-map"))
+        return await parse_in_thread("FRR", parse_settings, config, route_maps, drain_interface)
+
     async def query(self, daemon: str, *commands: str) -> list[Any]:
         """Return the reply to each command, None if it is empty. Raise RoutingDaemonError."""
+        replies = await self._ask(daemon, commands)
+        return await parse_in_thread(f"FRR at {self.directory / daemon}.vty", parse_json, replies)
+
+    async def _ask(self, daemon: str, commands: Sequence[str]) -> list[bytes]:
         if not commands:
             return []
         socket = self.directory / f"{daemon}.vty"
         try:
-            replies = await asyncio.wait_for(_query(socket, commands), REPLY_TIMEOUT)
+            return await asyncio.wait_for(_query(socket, commands), REPLY_TIMEOUT)
         except TimeoutError:
             reason = f"no answer within {REPLY_TIMEOUT:g} s"
         except PermissionError:
             reason = "permission denied, join the group frrvty"
         except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
             reason = str(getattr(error, "strerror", None) or error)
-        else:
-            return await parse_in_thread(f"FRR at {socket}", parse_json, replies)
         raise RoutingDaemonError(f"FRR at {socket}: {reason}")
 
 
@@ -105,6 +115,20 @@ async def _read_reply(reader: asyncio.StreamReader) -> bytes:
 
 def parse_json(replies: Sequence[bytes]) -> list[Any]:
     return [json.loads(reply or b"null") for reply in replies]
+
+
+def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> RouterSettings:
+    """Parse `show running-config` and `show route-map`. A router ID that FRR has chosen itself does not
+    count: it takes any address of `lo`, and keeps it while a session is established."""
+    has_drain_rule = False
+    for entry in re.split(r"\n (?=(?:permit|deny), sequence)", route_maps.decode(errors="replace")):
+        matches, _, rest = entry.partition("Set clauses:")
+        sets = rest.partition("Call clause:")[0].strip()
+        is_for_drain = f"interface {drain_interface}" in map(str.strip, matches.splitlines())
+        if entry.startswith("permit") and is_for_drain and sets:
+            has_drain_rule = True
+    addresses = map(address_or_none, OWN_ADDRESS.findall(config.decode(errors="replace")))
+    return RouterSettings(has_drain_rule, frozenset(filter(None, addresses)))
 
 
 def parse_sessions(summary: Any, bfd: dict[str, str]) -> list[Session]:

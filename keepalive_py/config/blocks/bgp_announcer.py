@@ -61,6 +61,7 @@ __all__ = [
 Network = IPv4Network | IPv6Network
 
 NO_INTERFACE: Final = "none"  # as not_announced_interface
+HOLD_INTERFACE: Final = "kahold"  # the default; it has no other use, so the announcer may keep it down
 STATE_DIRECTORY: Final = "/var/lib/keepalive_py"
 
 
@@ -296,11 +297,17 @@ class BgpAnnouncer:
     not_announced_interface: str = keyword(
         "not_announced_interface",
         Interface(),
-        default="kahold",
-        doc="Interface for virtual addresses that are not announced; `none` removes them.",
+        default=HOLD_INTERFACE,
+        doc="Interface for virtual addresses that are not announced; `none` removes them. `kahold` is kept "
+        "down, so that no routing daemon exports it. Any other interface is kept up.",
     )
-    rule: QuorumRule = keyword(
-        "rule", RuleKind(), default=QuorumRule(), doc="Number of services of an address that need quorum."
+    rule: QuorumRule | None = keyword(
+        "rule",
+        RuleKind(),
+        default=None,
+        default_text="all of one name",
+        doc="Number of services of an address that need quorum. Without it, the services of one `name` are "
+        "enough, and an address that works only in part is announced as the last resort.",
     )
     sorry_counts: bool = keyword(
         "sorry_server_counts",
@@ -334,7 +341,7 @@ class BgpAnnouncer:
         Seconds(0, 86400),
         default=60.0,
         unit="s",
-        doc="Flap damping: after three withdrawals in a short time an address is not announced until their "
+        doc="Flap damping: after three withdrawals in a short time an address is the last resort until their "
         "count, which halves in this time, is below 1.5. 0 disables it.",
     )
     initial_check_timeout: float = keyword(
@@ -462,6 +469,11 @@ class BgpAnnouncer:
         "Switches share traffic only among nodes with the same one.",
     )
     where: Span | None = field(default=None, compare=False)
+
+    @property
+    def describes_routing_daemon(self) -> bool:
+        """Whether it names a routing daemon and has what `render` needs to write that daemon's file."""
+        return self.routing_daemon is not None and bool(self.peers) and bool(self.local_as)
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:

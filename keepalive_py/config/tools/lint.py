@@ -10,13 +10,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.virtual_server_group import LocalSpan
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_name
-from keepalive_py.net import Protocol
+from keepalive_py.net import Address, Protocol
 
 __all__ = ["RULES", "lint"]
 
@@ -36,6 +37,7 @@ def lint(config: Config) -> list[Diagnostic]:
         *(found for vs in config.virtual_servers for rule in RULES for found in rule(config, vs)),
         *_same_service_twice(config),
         *_uneven_across_services(config),
+        *_addresses_without_rule(config),
     ]
 
 
@@ -280,6 +282,39 @@ def _same_service_twice(config: Config) -> Iterator[Diagnostic]:
                 "the first decides the settings; a real server is there while either wants it",
             )
         seen.setdefault(identity, vs)
+
+
+def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
+    """Without a last resort, one service's failure withdraws the address of the others."""
+    for block in config.extensions.get("bgp_announcer", ()):
+        if not isinstance(block, BgpAnnouncer) or block.rule is not None or block.describes_routing_daemon:
+            continue
+        named = {vip.address for vip in block.vips}
+        decided = {vip.address for vip in block.vips if vip.rule is not None or len(vip.services) == 1}
+        for address, names in _names_by_address(config).items():
+            is_announced = address in named or any(address in prefix for prefix in block.prefixes)
+            if is_announced and address not in decided and len(set(names)) < len(names):
+                yield _doubt(
+                    "address-without-rule",
+                    f"if one virtual server of {address} fails, every node may withdraw the others with it",
+                    block.where,
+                    "only a routing daemon that lowers the preference of `drain_interface` keeps the address",
+                    "choose `rule any` to serve the other ports, or `rule all` to leave them to another site",
+                )
+
+
+def _names_by_address(config: Config) -> dict[Address, list[str | None]]:
+    """Return for each virtual address the `name` of each of its virtual servers."""
+    names = defaultdict(list)
+    for vs in config.virtual_servers:
+        addresses = [] if vs.endpoint is None else [vs.endpoint.address]
+        members = () if vs.group is None else config.groups[vs.group].members
+        for member in members:
+            if member.addresses is not None:
+                addresses += member.addresses.addresses()
+        for address in dict.fromkeys(addresses):
+            names[address].append(vs.name)
+    return names
 
 
 def _checks(vs: VirtualServer) -> Iterator[tuple[RealServer, CheckConfig]]:

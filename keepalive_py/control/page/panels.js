@@ -78,7 +78,7 @@ function showAnnounced(announcer) {
   tiles.uplinks.tile.hidden = !uplinks.length;
   if (!announcer?.vips) return;
   const announced = vips.filter((vip) => vip.state === "announced").length;
-  const others = ["draining", "withdrawn", "not_announced"].map((state) => [vips.filter((vip) => vip.state === state).length, state]);
+  const others = ["last_resort", "draining", "withdrawn", "not_announced"].map((state) => [vips.filter((vip) => vip.state === state).length, state]);
   const note = announcer.drains?.[NODE] ? "the node is drained" : others.filter(([number]) => number).map((each) => each.join(" ").replace("_", " ")).join(", ");
   tile("vips", count(announced), `of ${count(vips.length)}`, note, announced < vips.length ? "warn" : "");
   const up = uplinks.filter((uplink) => uplink.state === "up").length;
@@ -217,7 +217,7 @@ export function showNetwork(act) {
   fill($("network"), [tree(announcer), h("h3", { class: "sub" }, "Virtual addresses"), h("ul", { class: "vips" }, ...chips)]);
 }
 
-const VIP_STATES = { announced: "ok", draining: "held", withdrawn: "held", not_announced: "bad" };
+const VIP_STATES = { announced: "ok", last_resort: "held", draining: "held", withdrawn: "held", not_announced: "bad" };
 
 /** Show an address. Operators can click it to drain or undrain the address. */
 function chip(address, vip, drained, act) {

@@ -55,10 +55,16 @@ class DrainRequests:
 
     def describe(self) -> list[Json]:
         states = {str(address): state.value for address, state in self._node.states().items()}
+        exports = {
+            str(held.address): {"state": held.export.state.value, "evidence": held.export.evidence}
+            for held in reversed(self._node.addresses())  # of several holders, the first one counts
+            if held.export is not None
+        }
         return [
             {
                 **_as_json(name, drain),
                 "states": {vip: state for vip, state in states.items() if name in (vip, ALL)},
+                "exports": {vip: export for vip, export in exports.items() if name in (vip, ALL)},
             }
             for name, drain in self._node.drains.active(time.time()).items()
         ]

@@ -301,7 +301,8 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             remedy = "mend that cause"
             if has_unready:
                 remedy = "start the servers of its new service first, or set `rule any` in bgp_announcer"
-            yield _critical(Problem("address_lost", "is withdrawn", where, new.obstacle, remedy))
+            what = "is only the last resort" if new.state is AddressState.LAST_RESORT else "is withdrawn"
+            yield _critical(Problem("address_lost", what, where, new.obstacle, remedy))
         elif new.state is not AddressState.SERVING and _has_changed_service(after, in_use.get(address, [])):
             yield _unverified("gets no clients on this node", where, f"its state is {new.state.value}")
     if before.addresses:

@@ -11,7 +11,7 @@ from keepalive_py.health.eligibility import Tristate
 from keepalive_py.health.guards.damping import MAX_PENALTY, REUSE
 
 YES, NO, UNKNOWN = Tristate.YES, Tristate.NO, Tristate.UNKNOWN
-NOT_ANNOUNCED, ANNOUNCED, DRAINING, WITHDRAWN = VipState
+NOT_ANNOUNCED, ANNOUNCED, DRAINING, WITHDRAWN, LAST_RESORT = VipState
 TIMING = Timing(announce_after=2, withdraw_after=1, hold_down=10, half_life=0, drain_time=20)
 FIT, UNFIT, UNTOLD = VipObservation(YES), VipObservation(NO), VipObservation(UNKNOWN)
 DRAINED = VipObservation(YES, drained=True)

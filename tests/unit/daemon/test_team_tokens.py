@@ -312,3 +312,8 @@ def test_the_command_prints_a_line_with_the_services(tmp_path, capsys):
     line, note = capsys.readouterr()
     tokens = read_tokens(write_tokens(tmp_path / "tokens", line.replace(",c", ", c")))
     assert tokens.find(note.split()[-1]) == Caller("shop", Role.READER, frozenset("abc"))
+
+
+async def test_a_team_sees_the_state_of_its_own_address(rig, remote):
+    Announced(rig, "10.0.0.1", "10.66.0.1")
+    assert (await remote.get(SHOP, "/v1/status"))["addresses"] == {"10.0.0.1": "announced"}

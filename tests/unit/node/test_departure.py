@@ -27,6 +27,14 @@ def test_each_served_address_needs_other_nodes(held, peers, minimum, expected):
     assert departure_obstacle([held], peers, minimum) == expected
 
 
-@pytest.mark.parametrize("state", [each for each in AddressState if each is not AddressState.SERVING])
+def test_the_last_resort_can_be_replaced_by_its_like():
+    held = [HeldAddress(parse_address(VIP), AddressState.LAST_RESORT)]
+    assert "by no other node" in departure_obstacle(held, [Peer("b")], 1)
+    assert departure_obstacle(held, [Peer("b", standby=frozenset([VIP]))], 1) == ""
+
+
+@pytest.mark.parametrize(
+    "state", [each for each in AddressState if each not in (AddressState.SERVING, AddressState.LAST_RESORT)]
+)
 def test_an_address_without_traffic_keeps_no_node(state):
     assert departure_obstacle([HeldAddress(parse_address(VIP), state)], [], 1) == ""

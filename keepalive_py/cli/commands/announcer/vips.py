@@ -82,6 +82,8 @@ def withdraw(args: argparse.Namespace) -> int:
         print("keepalive-py has no addresses on this node")
     for address in outcome.moved:
         print(f"{address} removed")
+    if outcome.moved:
+        print("not verified: this command does not ask the routing daemon", file=sys.stderr)
     for text in outcome.refused:
         print(text, file=sys.stderr)
     return 1 if outcome.refused else 0
@@ -107,18 +109,21 @@ def status(args: argparse.Namespace) -> int:
 def lines(state: dict[str, Any]) -> Iterator[str]:
     if not state.get("running"):
         yield "The daemon does not run; this is its last state."
+    no_export = "-" if state.get("knows_exports", True) else "not verified"
     yield f"{'VIP':<40} {'State':<13} {'Exported to':<24} Reason"
     for name, vip in state.get("vips", {}).items():
         reason = f"drained by {vip['drained_by']}: {vip['drain_reason']}" if vip["drained_by"] else vip["why"]
-        yield f"{name:<40} {vip['state']:<13} {', '.join(vip['exported_to']) or '-':<24} {reason}"
+        yield f"{name:<40} {vip['state']:<13} {', '.join(vip['exported_to']) or no_export:<24} {reason}"
     for route in state.get("local_routes", ()):
-        exported = ", ".join(route["exported_to"]) or "-"
+        exported = ", ".join(route["exported_to"]) or no_export
         yield f"{route['prefix']:<40} {route['state']:<13} {exported:<24} local addresses"
     for name, link in state.get("uplinks", {}).items():
         yield f"uplink {name}: {', '.join(filter(None, uplink_details(link)))}"
     for name, session in state.get("sessions", {}).items():
         bfd = f", BFD {session['bfd']}" if session["bfd"] else ""
         yield f"session {name} to {session['neighbour']}: {session['state']}{bfd}"
+    if not state.get("has_last_resort", True):
+        yield "no last resort: the routing daemon is not known to lower the preference of the drain interface"
     for text in state.get("export_mismatches", ()):
         yield f"wrong export: {text}"
 

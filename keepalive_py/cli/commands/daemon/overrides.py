@@ -17,10 +17,12 @@ from keepalive_py.cli.commands.daemon.describe import override_action, override_
 from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, pluralize, table
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.net import parse_address
 
 POLL_INTERVAL: Final = 0.5  # seconds
 DEFAULT_LOCK_TIMEOUT: Final = 1800.0  # seconds
-ANNOUNCED_STATES: Final = ("announced", "draining")
+ANNOUNCED_STATES: Final = ("announced", "last_resort", "draining")
+NOT_VERIFIED: Final = "withdrawn on this node, not verified"
 HEADS: Final = ("Target", "Override", "By", "Ends in", "Servers", "Active", "Inactive", "Reason")
 UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}  # seconds
 
@@ -219,6 +221,8 @@ def wait_drained(
             print(text, flush=True)
         printed = text
         if count == 0:
+            if args.json and text.startswith(NOT_VERIFIED):
+                print(f"keepalive-ctl: {text}", file=sys.stderr)
             return 0
         if time.monotonic() >= deadline:
             print(f"keepalive-ctl: timeout after {timeout:g} s: {text}", file=sys.stderr)
@@ -244,15 +248,25 @@ def remaining_connections(client: Client, created: Sequence[Row]) -> tuple[int |
 
 
 def remaining(client: Client, args: argparse.Namespace) -> tuple[int, str]:
-    """Count the addresses that are still announced."""
-    announced = [
-        vip
-        for override in client.get("/v1/overrides")["addresses"]
-        if (override["node"] if args.node else override["vip"] == args.vip)
-        for vip, state in override["states"].items()
-        if state in ANNOUNCED_STATES
-    ]
-    return len(announced), f"still announced: {', '.join(announced)}" if announced else "no longer announced"
+    """Count the addresses that are still announced, or whose route is not known to have gone yet. Raises
+    KeepaliveError if the drain has ended."""
+    vip = "" if args.node else str(parse_address(args.vip))
+    drains = [drain for drain in client.get("/v1/overrides")["addresses"] if drain["vip"] == vip]
+    if not drains:
+        raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
+    exports = drains[0].get("exports", {})  # an older daemon has none
+    announced = []
+    for address, state in drains[0]["states"].items():
+        export = exports.get(address, {})
+        if state in ANNOUNCED_STATES or export.get("state") in ("pending", "exported"):
+            evidence = export.get("evidence")
+            announced.append(f"{address} ({evidence})" if evidence else address)
+    if announced:
+        return len(announced), f"still announced: {', '.join(announced)}"
+    doubts = {export["evidence"] for export in exports.values() if export["state"] == "not_verified"}
+    if doubts:
+        return 0, f"{NOT_VERIFIED}: {'; '.join(sorted(doubts))}"
+    return 0, "no longer announced"
 
 
 def delete(client: Client, args: argparse.Namespace) -> int:

@@ -1,0 +1,42 @@
+"""Decide which addresses of the host the announcer may adopt: move and remove them as if it had added them.
+
+Without adoption, a virtual address that the host's own files put on the announcer's interface stays
+exported whatever becomes of its servers. An address with a second job is left alone, because withdrawing it
+would end a BGP session, or start a contest with the feature that adds it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from keepalive_py.announcer.vips import Vip
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.model import Config
+from keepalive_py.net import Address
+
+BGP_PORT: Final = 179
+ROUTER_ADDRESS: Final = "it is the router's own address, or that of a BGP session"
+
+
+def reserved_addresses(
+    config: Config, block: BgpAnnouncer, vips: Mapping[Address, Vip]
+) -> dict[Address, str]:
+    """Return the addresses to which the configuration gives another job, each with the reason."""
+    reserved = {line.address: "`static_ipaddress` has it" for line in config.static_addresses}
+    for instance in config.vrrp_instances.values():
+        for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+            reserved[line.address] = "a vrrp_instance has it"
+    for group in config.local_address_groups.values():
+        for span in group.addresses:
+            reserved |= dict.fromkeys(span.addresses(), "a local_address_group has it")
+    for address, vip in vips.items():
+        if not vip.targets:
+            reserved[address] = "no virtual server has it"
+        elif any(config.virtual_servers[target.index].vip_device for target in vip.targets):
+            reserved[address] = "`vip_bind_dev` moves it"
+    return reserved | router_addresses((block.router_id, *(peer.local for peer in block.peers)))
+
+
+def router_addresses(addresses: Iterable[Address | None]) -> dict[Address, str]:
+    return {address: ROUTER_ADDRESS for address in addresses if address is not None}
