@@ -60,13 +60,13 @@ def is_readable(descriptor: int) -> bool:
 class Preload:
     """The preloader, as a child of the tests. `start` may be called from any thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, python: str = sys.executable) -> None:
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._lock = threading.Lock()
         environment = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[1])}
         with theirs:
             self._child = subprocess.Popen(
-                [sys.executable, "-m", "lab.preload"], stdin=theirs.fileno(), env=environment
+                [python, "-P", "-m", "lab.preload"], stdin=theirs.fileno(), env=environment
             )
 
     def start(self, argv: list[str], *, network: int, log: int) -> Forked:

@@ -1,0 +1,56 @@
+"""Play generated histories of nodes with BIRD or FRR behind a switch. Run it as root."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from keepalive_py.lab.waiting import LabError
+from lab.announcements.histories import generate
+from lab.announcements.law import LAST_RELEASE, compare, doubtful_part, play
+
+
+def judge(seed, args):
+    """Print the result of one history, and return its counts."""
+    history = generate(seed)
+    counts = Counter()
+    try:
+        ours = play(history, dataplane=args.dataplane)
+        violations = ours.violations
+        doubtful = doubtful_part(history, ours)
+        if args.compare and doubtful.steps:
+            released = play(doubtful, dataplane=args.dataplane, release=LAST_RELEASE)
+            counts["histories played with the release too"] += 1
+            counts["histories in which the release breaks the law"] += bool(released.violations)
+            violations += compare(doubtful, ours, released, counts)
+    except LabError as error:
+        violations = [str(error)]
+    counts["wrong histories"] += bool(violations)
+    head = (
+        f"{seed:3} {'WRONG' if violations else 'right'} {history.setup}: {', '.join(map(str, history.steps))}"
+    )
+    print("\n    ".join((head, *violations)), flush=True)
+    return counts
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("count", type=int, help="the number of histories")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--jobs", type=int, default=1, help="histories at a time")
+    parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
+    parser.add_argument("--compare", action="store_true", help="try whether the last release serves more")
+    args = parser.parse_args()
+    totals = Counter()
+    with ThreadPoolExecutor(args.jobs) as pool:
+        for counts in pool.map(lambda seed: judge(seed, args), range(args.first, args.first + args.count)):
+            totals.update(counts)
+    for name, count in sorted(totals.items()):
+        print(f"{count:4} {name}")
+    return 1 if totals["wrong histories"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

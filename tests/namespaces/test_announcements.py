@@ -1,0 +1,129 @@
+"""The switch has a node's route exactly while the node can serve, also with the user's BIRD or FRR file."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+from lab.announcements.histories import generate
+from lab.announcements.law import LAST_RELEASE, play
+from lab.announcements.neighbour import neighbour_losses
+from lab.announcements.routers import UNCONDITIONAL
+from lab.announcements.site import TIMEOUT, Setup, Site, answers
+
+from keepalive_py.lab.waiting import eventually
+
+
+@pytest.fixture
+def start():
+    with contextlib.ExitStack() as stack:
+
+        def start(router, release=None, **options):
+            site = stack.enter_context(Site(Setup(router, **{"nodes": 1, **options}), release=release))
+            site.start()
+            return site
+
+        yield start
+
+
+def wait_critical(site, kind):
+    def matching():
+        problems = site.daemons[1].status()["problems"]
+        return [each for each in problems if (each["kind"], each["severity"]) == (kind, "critical")]
+
+    return eventually(matching, within=TIMEOUT, what=site.tails, every=0.3)[0]
+
+
+@pytest.mark.parametrize("seed", [2, 3, 16])
+def test_a_generated_history(seed):
+    assert play(generate(seed)).violations == []
+
+
+def test_the_law_notices_a_route_that_stays():
+    violations = play(generate(3), release=LAST_RELEASE).violations
+    assert any("but the switch has the route" in text for text in violations)
+
+
+@pytest.mark.parametrize("rule", ["names", "any"])
+def test_a_failing_port_costs_its_neighbour_nothing(start, rule):
+    losses = neighbour_losses(start("bird-rendered", rule=rule, nodes=3))
+    assert (losses.new, losses.open) == (0, 0)
+
+
+@pytest.mark.parametrize("router", ["bird-with-drain", "frr-with-drain", "frr-rendered"])
+def test_a_partly_working_node_is_the_last_resort(start, router):
+    site = start(router, nodes=2)
+    site.set_dead_pools({(1, 80)})
+    site.wait_next_hops(2)
+    site.set_dead_pools({(1, 80), (2, 80)})
+    site.wait_next_hops(1, 2)
+    assert site.serves_all(443)
+    site.set_dead_pools({(2, 80)})
+    site.wait_next_hops(1)
+
+
+@pytest.mark.parametrize("family", [4, 6])
+def test_packets_to_a_withdrawn_address_are_served(start, family):
+    site = start("frr-connected", family=family, is_preset=True)
+    node = site.daemons[1].namespace
+    with site.connect(80) as connection:
+        assert site.drain(1, f"--vip {site.vip.upper()}").stdout.endswith("\nno longer announced\n")
+        site.wait_next_hops()
+        site.switch.ip(f"route add {site.vip} via {site.address(1)}")
+        assert answers(connection)
+    assert site.serves_all(80)
+    node.sysctl("net.ipv6.conf.all.keep_addr_on_down", 1)
+    node.ip("link set kahold up")
+    eventually(lambda: "Interface kahold" in site.tails(), within=TIMEOUT, what=site.tails)
+    assert "state DOWN" in node.output(["ip", "link", "show", "kahold"])
+    lookup = ["ip", "route", "get", site.vip]
+    eventually(lambda: node.output(lookup).startswith("local "), within=TIMEOUT, what="the local route")
+
+
+@pytest.mark.parametrize("router", UNCONDITIONAL)
+def test_a_drain_fails_while_the_address_is_exported(start, router):
+    site = start(router)
+    site.daemons[1].drain()
+    wait_critical(site, "export_mismatch")
+    done = site.drain(1, seconds=1)
+    assert (done.returncode, site.next_hops()) == (1, {1})
+    assert f"{site.vip} ({site.setup.file.kind} exports it to " in done.stderr
+
+
+def test_a_silent_routing_daemon_verifies_nothing(start):
+    site = start("bird-direct-lo")
+    site.routers[1].control.unlink()
+    done = site.drain(1)
+    assert done.returncode == 0
+    assert done.stdout.endswith("not verified: bird does not answer\n")
+
+
+@pytest.mark.parametrize(
+    ("router", "is_asked", "line"),
+    [
+        ("bird-direct-lo", False, "local 10.2.0.1"),
+        ("bird-direct-lo", True, "router id 10.2.0.1"),
+        ("frr-connected", True, "router-id 10.2.0.1"),
+    ],
+)
+def test_the_address_of_the_router_or_of_a_session_is_not_taken(start, router, is_asked, line):
+    site = start(router, is_asked=is_asked, is_preset=True)
+    daemon = site.daemons[1]
+    daemon.kill()
+    own = site.routers[1]
+    own.kill()
+    site.wait_next_hops()
+    own.config.write_text(own.config.read_text().replace(line, line.replace("10.2.0.1", site.vip)))
+    own.start()
+    if is_asked:
+        site.wait_next_hops(1)
+    else:  # the switch has no way back to this source, so the session keeps connecting
+        sockets = ["ss", "-Htn", "src", site.vip]
+        eventually(lambda: daemon.namespace.output(sockets), within=TIMEOUT, what="a BGP socket")
+    daemon.start_and_wait()
+    daemon.drain()
+    assert "router's own address" in wait_critical(site, "address_misplaced")["evidence"]
+    assert site.drain(1, seconds=1).returncode == 1
+    daemon.stop()
+    on_lo = daemon.namespace.output(["ip", "address", "show", "lo"])
+    assert (site.vip in on_lo, site.bystander in on_lo) == (True, False)
