@@ -1,21 +1,24 @@
 """The rules of all suites: no packet leaves the machine, property tests are seeded, and a test that cannot
 run fails.
 
-Only single unit tests may be skipped, for lack of root or of io_uring, and not in CI.
+Only the suites of a plain `tox` may skip what the host forbids, and not in CI. The mark `needs` names what a
+test asks of the host.
 KEEPALIVE_LEAVE_OUT=traffic,vm leaves suites out.
 """
 
 import os
+from collections import Counter
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
-from lab import stalls
+from lab import needs, stalls
 
 from keepalive_py.system import keeper
 
 HERE = Path(__file__).parent
+MAY_SKIP = ("unit", "traffic")
 LEFT_OUT = pytest.StashKey[int]()
 
 # A busy machine is not a bug. --hypothesis-profile=random tries other examples in each run.
@@ -52,10 +55,22 @@ def pytest_collection_modifyitems(config, items):
         config.stash[LEFT_OUT] = len(left_out)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    for mark in item.iter_markers("needs"):
+        for need in mark.args:
+            if reason := needs.why_without(need):
+                pytest.skip(reason)
+
+
+def reason_of_skip(report):
+    return report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+
+
 def fail_if_skipped(report, path):
     suite = suite_of(path)
-    if report.skipped and (suite != "unit" or os.environ.get("CI")):
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
+    if report.skipped and (suite not in MAY_SKIP or os.environ.get("CI")):
+        reason = reason_of_skip(report)
         report.outcome = "failed"
         report.longrepr = f"Cannot run here. {reason}. KEEPALIVE_LEAVE_OUT={suite} leaves this suite out."
     return report
@@ -79,6 +94,13 @@ def pytest_sessionfinish(session):
 
 
 def pytest_terminal_summary(terminalreporter, config):
+    skipped = Counter(
+        (suite_of(config.rootpath / report.fspath), reason_of_skip(report).removeprefix("Skipped: "))
+        for report in terminalreporter.stats.get("skipped", ())
+    )
+    if skipped:
+        parts = (f"{count} of tests/{suite}: {reason}" for (suite, reason), count in skipped.most_common())
+        terminalreporter.write_line(f"SKIPPED on this host: {'; '.join(parts)}", yellow=True, bold=True)
     if LEFT_OUT in config.stash:
         terminalreporter.write_line(f"LEFT OUT on request: {config.stash[LEFT_OUT]} tests")
     for refusal in sorted(set(guard.refusals()))[:20]:

@@ -1,4 +1,4 @@
-# The three tiers of CONTRIBUTING.md. actionlint accepts this file, but it has not run on GitHub yet.
+# The three tiers of CONTRIBUTING.md. This file has not run on GitHub yet.
 name: tests
 
 on:
@@ -37,19 +37,19 @@ jobs:
       image: debian:12
       options: --privileged --init --tmpfs /dev/shm:exec,size=4g
     steps:
-      - name: Install git and tox
+      - name: Install tox, and the programs without which tests would be skipped
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends ca-certificates git tox
+          apt-get install -y --no-install-recommends ca-certificates git iproute2 procps tox
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # Tests of upgrades run earlier releases from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Keep the test kernel
         if: matrix.command != 'tox'
-        uses: actions/cache@v4
+        uses: actions/cache@v5
         with:
           path: ~/.cache/keepalive_py
           key: kernel-${{ hashFiles('tests/kernel/build-kernel', 'tests/kernel/kernel.config') }}
@@ -58,7 +58,7 @@ jobs:
         run: apt-get install -y --no-install-recommends binutils bzip2 crun rpm umoci
       - name: Install micromamba
         if: matrix.command == 'tox -e release'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -37,6 +37,7 @@ __all__ = ["Sandbox", "current_sandbox", "inside", "is_loopback"]
 TEMPORARY_NAME: Final = re.compile(r"pytest-of-.*|tmp[a-z0-9_]{8}.*")
 WRITE_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 SOCKET_TYPE_MASK: Final = 0xF
+LOCALHOST: Final = ("127.0.0.1", "::1")
 IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 PLAIN_PROTOCOLS: Final = (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)
 TEMPORARY_EVENTS: Final = ("tempfile.mkdtemp", "tempfile.mkstemp")
@@ -136,7 +137,7 @@ def is_loopback(host: str) -> bool:
 def _addresses_of(host: str) -> list[Address]:
     """Return the addresses that are known without a name server."""
     try:
-        return [ip_address(name) for name in (("127.0.0.1", "::1") if host == "localhost" else (host,))]
+        return [ip_address(name) for name in (LOCALHOST if host == "localhost" else (host,))]
     except ValueError:
         return []
 
@@ -226,7 +227,13 @@ def _check_socket(sandbox: Sandbox, _: object, family: int, kind: int, protocol:
 
 def _check_peer(sandbox: Sandbox, _: object, address: Any) -> str:
     if isinstance(address, tuple):
-        return "" if sandbox.allows_packets(*address[:2]) else f"send to {address[0]} port {address[1]}"
+        host, port = address[:2]
+        if sandbox.allows_packets(host, port):
+            return ""
+        if host in LOCALHOST and sandbox.may_reach("localhost", port):
+            # A client of `localhost` tries both addresses, and the test listens on the other one.
+            raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
+        return f"send to {host} port {port}"
     return "" if address is None or _is_own_socket_file(sandbox, address) else f"connect to {address!r}"
 
 

@@ -2,14 +2,44 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import shutil
 import subprocess
 from pathlib import Path
 
+from isolation import guard
+
+from keepalive_py.kernel import namespaces
+
+# From linux/capability.h.
+CAPABILITIES = {
+    "CAP_CHOWN": 0, "CAP_DAC_OVERRIDE": 1, "CAP_FOWNER": 3, "CAP_SETGID": 6, "CAP_SETUID": 7,
+    "CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13,
+}  # fmt: skip
+NAMESPACES = "network namespaces"
+ISOLATION = "network namespace around the tests"  # without it, a send beyond loopback fails the run
+OTHER_USERS = ("CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_SETGID", "CAP_SETUID")
 HOW = (
     "tests/kernel/boot runs a command in a kernel with IPVS, tests/install-debian-packages installs the rest"
 )
+
+
+@functools.cache
+def why_without(need: str) -> str:
+    """Return why this process lacks a capability, NAMESPACES, ISOLATION or a program, or an empty string."""
+    if need in CAPABILITIES:
+        effective = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+        return "" if int(effective, 16) & (1 << CAPABILITIES[need]) else f"no {need}"
+    if need == ISOLATION:
+        return f"no {need}" if guard.RECORD in os.environ else ""
+    if need == NAMESPACES:
+        try:
+            namespaces.run_in_new(namespaces.set_loopback_up)
+        except OSError as error:
+            return f"no {need} ({error.strerror})"
+        return ""
+    return "" if shutil.which(need) else f"no program {need}"
 
 
 def lacking(*programs: str) -> str:

@@ -67,12 +67,10 @@ MISSING: Final = (
 )
 
 
-def filter_program(kernel: tuple[int, int]) -> bytes:
+def filter_program(features: list[Missing]) -> bytes:
     """Build the filter: instructions of struct sock_filter."""
     program = []
-    for feature in MISSING:
-        if feature.since <= kernel:
-            continue
+    for feature in features:
         conditions = [(0, feature.call)]
         conditions += [(FIRST_ARGUMENT + 8 * index, value) for index, value in feature.arguments]
         for position, (offset, value) in enumerate(conditions):
@@ -84,8 +82,12 @@ def filter_program(kernel: tuple[int, int]) -> bytes:
 
 
 def restrict(kernel: tuple[int, int]) -> None:
+    install_filter([feature for feature in MISSING if feature.since > kernel])
+
+
+def install_filter(features: list[Missing]) -> None:
     """Install the filter in this process, for good. Raises OSError."""
-    program = filter_program(kernel)
+    program = filter_program(features)
     buffer = ctypes.create_string_buffer(program)
     header = struct.pack("HxxxxxxP", len(program) // 8, ctypes.addressof(buffer))
     libc = ctypes.CDLL(None, use_errno=True)

@@ -2,16 +2,13 @@
 
 import pytest
 from lab.chain import Chain
-
-from keepalive_py.kernel import namespaces
+from lab.needs import NAMESPACES, why_without
 
 
 @pytest.fixture(autouse=True, scope="session")
 def _namespaces():
-    try:
-        namespaces.run_in_new(namespaces.set_loopback_up)
-    except OSError as error:
-        pytest.skip(f"lacking: network namespaces, as root or in a user namespace ({error.strerror})")
+    if reason := why_without(NAMESPACES):
+        pytest.skip(reason)
 
 
 @pytest.fixture

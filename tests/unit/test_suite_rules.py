@@ -55,6 +55,7 @@ def test_it():
         ("vrrp", {}, 1, "lacking: root. KEEPALIVE_LEAVE_OUT=vrrp"),
         ("vrrp", {"KEEPALIVE_LEAVE_OUT": "vm,vrrp"}, 0, "LEFT OUT on request: 1"),
         ("unit", {}, 0, "1 skipped"),
+        ("traffic", {}, 0, "SKIPPED on this host: 1 of tests/traffic: lacking: root"),
         ("unit", {"CI": "true"}, 1, "1 failed"),
     ],
 )

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from config_cases import HOST, Case
+from lab.needs import OTHER_USERS
 
 from keepalive_py.cli.daemon import main
 from keepalive_py.system import log_handlers
@@ -25,7 +26,7 @@ virtual_server 10.0.0.1 80 {
 """
 
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files away")
+needs_root = pytest.mark.needs(*OTHER_USERS)
 
 Write = Callable[[str | bytes], str]
 

@@ -20,6 +20,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from control_rig import FakeHost, Rig
+from lab.needs import OTHER_USERS
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 from keepalive_py.control.http.unix_socket import ControlSocket
@@ -173,7 +174,7 @@ def as_nobody(action: Callable[[], object]) -> object:
         return pool.submit(run).result()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to be another user")
+@pytest.mark.needs(*OTHER_USERS)
 async def test_members_of_the_group_can_only_read(said) -> None:
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)

@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from daemon_rig import Announced, Rig, Start, virtual_server
+from lab.needs import ISOLATION
 
 from keepalive_py import __version__
 from keepalive_py.cli.ctl import main
@@ -172,6 +173,7 @@ async def test_json_everywhere(ask: Ask) -> None:
         json.loads(text)
 
 
+@pytest.mark.needs(ISOLATION)
 async def test_checks_now(rig: Rig, ask: Ask) -> None:
     assert (await ask("checks", "run", A))[0] == 0
     for _ in range(1000):

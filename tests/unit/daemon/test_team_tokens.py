@@ -10,6 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from daemon_rig import Announced, config_of, virtual_server
+from lab.needs import ISOLATION
 
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.blocks.control import ControlApi
@@ -125,6 +126,7 @@ def parameters_of(operation):
     )
 
 
+@pytest.mark.needs(ISOLATION)
 async def test_every_route_of_the_document_keeps_a_limited_token_to_its_services(rig, remote):
     holder = Announced(rig, "10.0.0.1", "10.66.0.1")
     await rig.fails(FOREIGN)

@@ -129,6 +129,7 @@ async def test_memory_in_place_of_a_missing_dataplane_announces_nothing():
         assert (obstacles(lb), kinds(lb)) == ([], [])
 
 
+@pytest.mark.needs("CAP_NET_ADMIN")
 async def test_a_refused_service_counts_until_it_is_accepted(kernel):
     kernel.refuse_next(errno.ENOMEM, A)
     config = service(f"{A} 80", "DR") + service(f"{B} 80", "DR")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import select
 from collections.abc import Iterator
 from ipaddress import ip_address
 
 import pytest
+from lab.needs import NAMESPACES
 from until import until
 
 from keepalive_py.errors import KernelError
@@ -19,7 +19,7 @@ from keepalive_py.kernel.codecs.rtnetlink import VIRTUAL, AddressChange
 from keepalive_py.kernel.links import Listener, Rtnetlink
 from keepalive_py.lab.namespace import Namespace
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+needs_root = pytest.mark.needs(NAMESPACES, "ip")
 V4, V6 = ip_address("192.0.2.1"), ip_address("2001:db8::1")
 
 

@@ -7,11 +7,12 @@ import stat
 from pathlib import Path
 
 import pytest
+from lab.needs import OTHER_USERS
 
 from keepalive_py.notify.fifo import Fifo, FifoError
 from keepalive_py.notify.security import Account
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="gives files away")
+needs_root = pytest.mark.needs(*OTHER_USERS)
 
 
 @pytest.fixture

@@ -46,7 +46,7 @@ async def test_a_script_runs_in_its_own_group_with_nothing_of_ours(
 ) -> None:
     runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch)
     trace = tmp_path / "trace"
-    group = "$(ps -o pgid= -p $$ | tr -d ' ')"
+    group = "$(cut -d ' ' -f 5 /proc/$$/stat)"
     runner.run(shell(f'echo "$$ {group} $(readlink /proc/$$/fd/0) ${{LD_PRELOAD-unset}}" > {trace}'))
     await runner.finish(30.0)
     pid, pgid, stdin, preload = trace.read_text().split()

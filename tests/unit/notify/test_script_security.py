@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lab.needs import OTHER_USERS
 
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
@@ -16,7 +17,7 @@ from keepalive_py.notify.security import Account, ScriptPolicy, ScriptStatus, ac
 
 ROOT = Account(0, 0)
 NOBODY = Account(65534, 65534)
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="makes files of other users")
+needs_root = pytest.mark.needs(*OTHER_USERS)
 
 
 def script(path: Path | str, *arguments: str, user: str | None = None) -> Script:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from lab.needs import why_without
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.operations import Checker, Probe
@@ -212,7 +213,7 @@ async def real(troubles: Troubles, ring: Ring | None) -> AsyncIterator[RealEngin
 @pytest.fixture
 def icmp() -> None:
     """For tests that ping."""
-    if os.geteuid() != 0 and not pings_without_rights():
+    if why_without("CAP_NET_RAW") and not pings_without_rights():
         pytest.skip("needs CAP_NET_RAW or net.ipv4.ping_group_range")
 
 

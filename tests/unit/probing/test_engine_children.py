@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import subprocess
 import sys
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lab.needs import OTHER_USERS
 from until import until
 
 from keepalive_py.checkers.operations import Exit, Probe, Run
@@ -97,7 +97,7 @@ async def test_an_unknown_user_is_our_own_trouble(real: Any) -> None:
     assert verdict.reason is Reason.LOCAL_ERROR
 
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing the user needs root")
+needs_root = pytest.mark.needs(*OTHER_USERS)
 
 
 @pytest.fixture(params=["chroot", "fork"])
@@ -169,7 +169,8 @@ def test_without_the_capability_for_chroot_the_user_is_changed_after_a_fork() ->
 async def test_a_child_has_its_own_group_and_none_of_our_descriptors(real: Any, tmp_path: Path) -> None:
     command = script(
         tmp_path / "look",
-        f"#!/bin/sh\nexec 9> {tmp_path}/out\nps -o pgid= -p $$ >&9; echo $$ >&9; ls -l /proc/$$/fd >&9\n",
+        f"#!/bin/sh\nexec 9> {tmp_path}/out\n"
+        "cut -d ' ' -f 5 /proc/$$/stat >&9; echo $$ >&9; ls -l /proc/$$/fd >&9\n",
     )
 
     await real.run(running(command))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import fcntl
-import os
 import socket
 import struct
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lab.needs import ISOLATION, NAMESPACES, why_without
 
 from keepalive_py.checkers.operations import OpenDatagram, Ping, Probe, Receive, Send, Source
 from keepalive_py.health.verdict import Failed, Passed, Reason
@@ -99,7 +99,7 @@ def for_everybody(opened: Callable[[], socket.socket]) -> socket.socket:
 @pytest.fixture(params=["raw", "unprivileged"])
 def socket_kind(request: Any, monkeypatch: pytest.MonkeyPatch) -> str:
     """Both kinds of ICMP socket; without root those that the host has."""
-    is_root = os.geteuid() == 0
+    has_namespaces = not why_without(NAMESPACES)
     opened = pings.open_socket
 
     def only_raw(family: int, kind: int, *more: Any) -> Any:
@@ -109,14 +109,20 @@ def socket_kind(request: Any, monkeypatch: pytest.MonkeyPatch) -> str:
 
     def only_unprivileged(family: int, kind: int, *more: Any) -> Any:
         assert kind == socket.SOCK_DGRAM
-        return for_everybody(lambda: opened(family, kind, *more)) if is_root else opened(family, kind, *more)
+        if has_namespaces:
+            return for_everybody(lambda: opened(family, kind, *more))
+        return opened(family, kind, *more)
 
     if request.param == "raw":
-        if not is_root:
-            pytest.skip("needs CAP_NET_RAW")
+        if reason := why_without("CAP_NET_RAW"):
+            pytest.skip(reason)
         monkeypatch.setattr(pings, "open_socket", only_raw)
     else:
-        request.getfixturevalue("icmp")
+        if not has_namespaces:
+            try:
+                socket.socket(type=socket.SOCK_DGRAM, proto=socket.IPPROTO_ICMP).close()
+            except PermissionError:
+                pytest.skip("not in net.ipv4.ping_group_range")
         monkeypatch.setattr(pings, "open_socket", only_unprivileged)
     return str(request.param)
 
@@ -138,6 +144,7 @@ async def test_hundreds_share_one_socket(real: Any, socket_kind: str) -> None:
 
 
 @pytest.mark.usefixtures("icmp")
+@pytest.mark.needs(ISOLATION)
 async def test_what_cannot_be_sent_fails_at_once(real: Any) -> None:
     """A broadcast address: sendto(2) says EACCES, and no packet leaves."""
     verdict = await real.run(ping("255.255.255.255", timeout=5.0))

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import pytest
+from lab.needs import ISOLATION
 
 from keepalive_py.checkers.operations import Connect, Probe, Receive, Send, Source
 from keepalive_py.checkers.tcp import TcpCheck
@@ -99,6 +100,7 @@ async def test_a_full_conntrack_makes_nothing_of_a_refusal(
     assert await real.ask(TcpCheck(target=at(closed_port()))) == Failed(Reason.REFUSED, "Connection refused")
 
 
+@pytest.mark.needs(ISOLATION)
 async def test_an_unreachable_network_fails(real: Any) -> None:
     """Multicast is no place for TCP: connect(2) says ENETUNREACH without a packet."""
     verdict = await real.ask(TcpCheck(target=at(80, "224.0.0.1")))
@@ -149,6 +151,7 @@ async def test_an_interface_that_is_not_there_is_our_own_trouble(real: Any) -> N
     assert "interface nosuch0" in verdict.detail
 
 
+@pytest.mark.needs(ISOLATION)
 async def test_a_link_local_target_goes_through_its_interface(real: Any) -> None:
     check = TcpCheck(target=at(80, "fe80::1"), bind_if="lo", connect_timeout=0.2)
 
@@ -158,7 +161,7 @@ async def test_a_link_local_target_goes_through_its_interface(real: Any) -> None
     assert verdict.detail != os.strerror(errno.EINVAL)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="SO_MARK needs CAP_NET_ADMIN")
+@pytest.mark.needs("CAP_NET_ADMIN")
 @pytest.mark.parametrize("mark", [1, 0xFFFF_FFFF])
 async def test_a_mark_is_set(real: Any, mark: int) -> None:
     with listening() as sock:

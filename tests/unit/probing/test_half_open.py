@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import select
 import socket
 from typing import Any
@@ -16,7 +15,7 @@ from keepalive_py.net import parse_address
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.probing.packets import half_open
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="raw sockets need CAP_NET_RAW")
+pytestmark = pytest.mark.needs("CAP_NET_RAW")
 
 
 def check(port: int, address: str = "127.0.0.1", **more: Any) -> TcpCheck:

@@ -23,7 +23,10 @@ class Completions(list[int]):
 
 @pytest.fixture
 def uring() -> Iterator[Ring]:
-    uring = Ring()
+    try:
+        uring = Ring()
+    except OSError as error:
+        pytest.skip(f"no io_uring: {error}")
     yield uring
     uring.close()
 

@@ -101,7 +101,7 @@ def inherited(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     os.close(descriptor)
 
 
-LOOK = "ls /proc/$$/fd; ps -o pgid= -p $$; echo $$; umask; pwd; env"
+LOOK = "ls /proc/$$/fd; cut -d ' ' -f 5 /proc/$$/stat; echo $$; umask; pwd; env"
 
 
 def is_open(descriptor: int, listed: list[str]) -> bool:

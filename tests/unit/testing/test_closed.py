@@ -21,6 +21,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession, UnixConnector, web
 from lab import everything
+from lab.needs import ISOLATION, why_without
 
 import keepalive_py
 from keepalive_py.checkers import REGISTRY
@@ -254,6 +255,8 @@ def foreign_listener():
 async def test_a_feature_that_goes_past_the_seam_is_refused_and_fails_the_test(
     way, where, outside, foreign_listener, monkeypatch
 ):
+    if way == "name" and (reason := why_without(ISOLATION)):
+        pytest.skip(reason)  # the guard of the tests would refuse it before the kit
     (outside / "old").write_text("old")
     before, tried = (outside / "old").stat(), asyncio.Event()
     loop, errors = asyncio.get_running_loop(), []
