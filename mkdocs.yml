@@ -59,6 +59,7 @@ nav:
       - Try a change on one node: trials.md
       - Deployment: deployment.md
       - Testing: testing.md
+      - Python library: library.md
       - Running the daemon: operations.md
       - Sizing: sizing.md
       - Firewalls: firewalls.md

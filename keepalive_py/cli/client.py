@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import errno
 import http.client
 import json
 import math
+import os
 import socket
+import stat
 import struct
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -113,6 +116,7 @@ class Client:
             return (
                 f"no daemon answers at {self.path}\n"
                 f"  hint: is keepalive-py running? name another socket with --control or ${VARIABLE}"
+                "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
             )
         if isinstance(error, PermissionError):
             return f"{self.path}: permission denied: run this as root or as the daemon's user"
@@ -136,6 +140,22 @@ def error_in(data: bytes) -> dict[str, str]:
     except (ValueError, KeyError, TypeError):
         return {}
     return error if isinstance(error, dict) else {}
+
+
+def checks_only_socket() -> str:
+    """Return the socket of this user's `--checks-only`, and create its directory. Raises OSError."""
+    directory = os.path.join(os.environ.get("TMPDIR") or "/tmp", f"keepalive-py-checks-{os.geteuid()}")
+    with contextlib.suppress(FileExistsError):
+        os.mkdir(directory, 0o700)
+    status = os.lstat(directory)
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o022:
+        raise OSError(errno.EPERM, "not a private directory of this user", directory)
+    return os.path.join(directory, "control.sock")
+
+
+class UseChecksOnly(argparse.Action):
+    def __call__(self, parser: object, namespace: argparse.Namespace, *_: object, **__: object) -> None:
+        namespace.control = checks_only_socket()
 
 
 def control_argument(parser: argparse.ArgumentParser, default: str = argparse.SUPPRESS) -> None:

@@ -6,14 +6,18 @@ import sys
 from typing import TextIO
 
 from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.cli.reading import load_with_tokens
+from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.daemon.reload.loading import LoadedConfig, main_directory
 from keepalive_py.notify.script_text import all_scripts
+from keepalive_py.sources.checkout import CONFIG_DIRECTORY, is_installed, is_lost_include
 
 EXIT_COMMAND_LINE = 1
 EXIT_NO_CONFIG = 6
+MAX_NAMED_FILES = 10
 DIALECT_NOTES = ("own-keyword", "other-home", "no-effect")  # `config check` shows each with its line
 
 
@@ -21,12 +25,12 @@ def config_test(options: Options) -> int:
     """Report to stderr, or append to the file that -t names."""
     path = options.config_test_log
     if path is None:
-        return report(load(options), options, sys.stderr)
+        return report(load_with_tokens(options), options, sys.stderr)
     from keepalive_py.system.atomic_write import append_text  # imports threads and more
 
     try:
         with append_text(path) as out:
-            return report(load(options), options, out)
+            return report(load_with_tokens(options), options, out)
     except OSError as error:
         print(f"Unable to open config-test log file {path} {error.errno} - {error.strerror}", file=sys.stderr)
         return EXIT_COMMAND_LINE
@@ -48,8 +52,27 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     for line in (*(f"error: {each}" for each in refused), *(f"warning: {each}" for each in unused)):
         print(line, file=out)
     has_errors = any(each.severity is Severity.ERROR for each in ready.diagnostics)
-    is_refused = refused or (options.strict and (has_errors or unused))
+    lacks_includes = any(map(is_lost_include, ready.diagnostics)) and not is_installed(
+        main_directory(options)
+    )
+    if lacks_includes:
+        print(
+            f"note: -t reads this host's {CONFIG_DIRECTORY}; `keepalive-ctl config check` reads a checkout",
+            file=out,
+        )
+    if out.isatty() and ready.config is not None:
+        print(summary(ready.config, ready.files), file=out)
+    is_refused = refused or (options.strict and (has_errors or unused or lacks_includes))
     return ready.exit_status_of_test or (EXIT_NO_CONFIG if is_refused else 0)
+
+
+def summary(config: Config, files: tuple[str, ...]) -> str:
+    names = ", ".join(files[:MAX_NAMED_FILES])
+    if len(files) > MAX_NAMED_FILES:
+        names += f" and {len(files) - MAX_NAMED_FILES} more"
+    services = pluralize(len(config.virtual_servers), "virtual server")
+    instances = pluralize(len(config.vrrp_instances), "VRRP instance")
+    return f"read {names}: {services}, {instances}"
 
 
 def one_line(notes: list[Diagnostic]) -> str:

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from keepalive_py import __version__
-from keepalive_py.cli.client import VARIABLE, NotAnswered, control_argument
+from keepalive_py.cli.client import VARIABLE, NotAnswered, UseChecksOnly, control_argument
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.former_names import add_former_names
 from keepalive_py.cli.help import TASKS, TaskFormatter
@@ -243,6 +243,9 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
     )
     parser.add_argument("--version", action="version", version=f"keepalive-ctl {__version__}")
     control_argument(parser, default=os.environ.get(VARIABLE) or control_name())
+    parser.add_argument(
+        "--checks-only", action=UseChecksOnly, nargs=0, help="ask your `keepalive-py --checks-only`"
+    )
     top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
     for command in commands(word):

@@ -17,6 +17,7 @@ from keepalive_py.cli.options import CommandLine, UsageError
 from keepalive_py.cli.output import safe_output, unexpected
 from keepalive_py.cli.version import version_text
 from keepalive_py.system.linux import IS_LINUX, needs_linux
+from keepalive_py.system.options import Options
 
 EXIT_OK, EXIT_FATAL, EXIT_SOFTWARE, EXIT_MEMORY = 0, 1, 70, 204
 
@@ -78,6 +79,7 @@ def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False)
         from keepalive_py.cli import genhash
 
         return genhash.main(line.rest)
+    protect_files(line.options)
     if line.options.config_test and is_upgrade_check(words):
         from keepalive_py.cli.start_check import start_check
 
@@ -90,6 +92,10 @@ def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False)
         from keepalive_py.cli.dry_run import dry_run
 
         return dry_run(line.options)
+    if line.options.checks_only:
+        from keepalive_py.cli.checks_only import run_checks_only
+
+        return run_checks_only(line.options)
     starter = None
     if is_whole_program:
         from keepalive_py.cli.first_steps import first_steps
@@ -98,6 +104,22 @@ def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False)
     from keepalive_py.cli.start import start
 
     return start(line.options, words, starter)
+
+
+def protect_files(options: Options) -> None:
+    """Raise UsageError if an option would write to a configuration, as nginx's `-c FILE` would."""
+    hint = "name the configuration with -f FILE"
+    for path in filter(None, (options.pid_file, options.checkers_pid_file, options.vrrp_pid_file)):
+        from keepalive_py.system.pidfile import refuse_other_content  # a plain -t does without its imports
+
+        try:
+            refuse_other_content(path)
+        except FileExistsError as error:
+            raise UsageError(f"{path}: {error.strerror}; {hint}") from None
+    inputs = (options.config_file, options.extra_file, options.template, options.values)
+    for path in filter(None, (options.config_test_log, options.log_file)):
+        if os.path.isfile(path) and (path.endswith(".conf") or path in inputs):
+            raise UsageError(f"{path}: it is to be a log file, but is a configuration; {hint}")
 
 
 def is_upgrade_check(words: Sequence[str]) -> bool:

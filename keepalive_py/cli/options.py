@@ -219,6 +219,10 @@ OWN_FLAGS: tuple[Flag, ...] = (
     Flag("", "probe-engine", "KIND", "run the checks with io_uring or epoll; auto: io_uring if available",
          store_choice("probe_engine", "auto", "io_uring", "epoll")),
     Flag("", "dry-run", "", "print the changes to the table and exit", store("dry_run", True)),
+    Flag("", "checks-only", "", "run only the health checks, in the foreground; needs no root",
+         store("checks_only", True)),
+    Flag("", "installed-includes", "", "with --checks-only: read includes from this host's /etc/keepalived",
+         store("checkout", DEFAULT_CONFIG.rpartition("/")[0])),
     Flag("", "extra-file", "FILE", "also read keywords of keepalive-py from FILE", store_text("extra_file")),
     Flag("", "template", "FILE", "create the configuration from this Jinja2 template",
          store_template("template")),
@@ -290,8 +294,21 @@ class Parser:
             self.result.remarks.append("Unexpected argument(s): " + " ".join(self.surplus))
         if self.result.action == "run" and "values" in self.values and "template" not in self.values:
             raise UsageError("--values needs --template")
+        if self.result.action == "run":
+            self.check_mode()
         self.result.options = dataclasses.replace(self.result.options, **self.values)  # type: ignore[arg-type]
         return self.result
+
+    def check_mode(self) -> None:
+        if "checks_only" not in self.values:
+            if "checkout" in self.values:
+                raise UsageError("--installed-includes needs --checks-only")
+            return
+        if self.surplus:
+            raise UsageError(f"Unexpected argument {self.surplus[0]}: name the configuration with -f FILE")
+        for flag, _ in self.result.flags:
+            if flag.long in ("config-test", "dry-run", "role", "vrrp", "namespace"):
+                raise UsageError(f"--checks-only cannot be combined with --{flag.long}")
 
     def read_long(self, word: str) -> None:
         name, equals, attached = word[2:].partition("=")

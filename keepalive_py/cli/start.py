@@ -100,15 +100,30 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     for remark in ready.remarks:
         log.event(remark)
     try:
-        return enter_namespace(options, ready, starter)
+        status = enter_namespace(options, ready, starter)
     except AlreadyRunning:
         log.info("daemon is already running")
+        tell_terminal(options, starter, EXIT_OK, "daemon is already running")
         return EXIT_OK
     except ConflictError as error:
         log.event(str(error), is_error=True)
         if not (options.log_console and options.foreground):
             print(f"keepalive-py: {error}", file=sys.stderr)
         return EXIT_TABLE_MANAGED
+    if status != EXIT_OK:
+        tell_terminal(options, starter, status, log_setup.OUTPUTS.last_error)
+    return status
+
+
+def tell_terminal(options: Options, starter: Starter | None, status: int, reason: str) -> None:
+    """Say why the daemon does not run, if it was started on a terminal and logs elsewhere."""
+    message = f"keepalive-py: {reason}"
+    if status == EXIT_PERMISSION:
+        message += "\n  hint: --checks-only tries a file without root"
+    if starter is not None and starter.awaits_result:
+        starter.finish(status, message)
+    elif os.isatty(2) and not (options.log_console and options.foreground):
+        print(message, file=sys.stderr)
 
 
 def with_absolute_paths(options: Options) -> Options:
@@ -162,8 +177,8 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
             starter = starter or leave_starter()
         write_pid(held, os.getpid())
         if starter is not None:
-            starter.detach()
-        return run_daemon(options, ready, files, lambda: hold_pid_file(held, files.checkers_pid))
+            starter.detach(awaits_result=os.isatty(2) and options.role == "balancer")
+        return run_daemon(options, ready, files, lambda: hold_pid_file(held, files.checkers_pid), starter)
     except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
@@ -241,7 +256,11 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
 
 
 def run_daemon(
-    options: Options, ready: LoadedConfig, files: Paths, hold_checkers_pid: Callable[[], None]
+    options: Options,
+    ready: LoadedConfig,
+    files: Paths,
+    hold_checkers_pid: Callable[[], None],
+    starter: Starter | None = None,
 ) -> int:
     reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
     process.allow_core_files(options, log.event)
@@ -252,11 +271,10 @@ def run_daemon(
         forked.confirm(options.namespace or ready.settings.net_namespace or "")
     else:
         forked.dismiss()
+    keeper = ProcessKeeper(own, hold_checkers_pid, starter.finish if starter else lambda: None)
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(
-                run_until_stopped(options, ready, files, ProcessKeeper(own, hold_checkers_pid))
-            )
+            status = runner.run(run_until_stopped(options, ready, files, keeper))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             own.apply(GlobalDefs())  # the new program takes what it inherits for the host's settings

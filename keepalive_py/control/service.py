@@ -29,6 +29,10 @@ class ControlService(Component):
         hooks = cast("tuple[Webhook, ...]", config.extensions.get("webhook", ()))
         await self.webhooks.configure(hooks, self.host.event_log)
 
+    async def reload_deviations(self, config: Config) -> list[str]:
+        blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))
+        return await self.tcp.find_new_mistakes(blocks[0]) if blocks else []
+
     async def configure(self, config: Config) -> None:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))
         await self.tcp.configure(blocks[0] if blocks else None)

@@ -46,6 +46,7 @@ from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
+from keepalive_py.daemon.status.memory_problems import MemoryProblems
 from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.team_backend import TeamBackend
 from keepalive_py.daemon.trial.reload_trial import ReloadTrials
@@ -268,6 +269,7 @@ class Assembly:
             basic.auto_priority,
             basic.notifier,  # after all that cause events: its scripts and mails are the last to end
             BalancerProblems(balancer, reloader),
+            MemoryProblems(options, running, node),
             SnmpComponent(context, vrrp, options),
             DbusComponent(vrrp, dbus_actions),
             basic.watch,

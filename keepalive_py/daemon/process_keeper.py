@@ -14,18 +14,26 @@ __all__ = ["ProcessKeeper"]
 
 class ProcessKeeper(Component):
     """`process` is None for a daemon inside another program. `hold_checkers_pid` writes the pid file of the
-    checks, which keepalived has from the first virtual server on."""
+    checks, which keepalived has from the first virtual server on. `on_running` is called when the start can
+    no longer fail, and at each reload."""
 
     name: ClassVar[str] = "process"
 
     def __init__(
-        self, process: OwnProcess | None = None, hold_checkers_pid: Callable[[], None] = lambda: None
+        self,
+        process: OwnProcess | None = None,
+        hold_checkers_pid: Callable[[], None] = lambda: None,
+        on_running: Callable[[], None] = lambda: None,
     ) -> None:
         self.process = process
         self._hold_checkers_pid = hold_checkers_pid
+        self._on_running = on_running
 
     async def prepare(self, config: Config) -> None:
         if self.process is not None:
             self.process.apply(config.global_defs)
         if config.virtual_servers:
             self._hold_checkers_pid()
+
+    async def configure(self, config: Config) -> None:
+        self._on_running()

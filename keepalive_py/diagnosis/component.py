@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection
@@ -230,6 +232,8 @@ class Diagnosis(Component):
         if self._missing:
             what = "no traffic is balanced"
             remedy = "load the module ip_vs or nf_tables, and restart the daemon"
+            if os.strerror(errno.EPERM) in self._missing:
+                remedy = "give the daemon CAP_NET_ADMIN, and restart it"
             problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
         if before is not None and before.forwarding_off - off and conditions.refusals:
             self._writer.schedule_read()  # local addresses were refused meanwhile

@@ -207,6 +207,18 @@ class ScriptChecker:
         return vetted
 
 
+def map_checks(config: Config, change: Callable[[CheckConfig], CheckConfig]) -> Config:
+    """Apply `change` to the checks of all real servers."""
+
+    def of_server(rs: RealServer) -> RealServer:
+        return replace_fields(rs, checks=map_values(rs.checks, change))
+
+    def of_service(vs: VirtualServer) -> VirtualServer:
+        return replace_fields(vs, real_servers=map_values(vs.real_servers, of_server))
+
+    return replace_fields(config, virtual_servers=map_values(config.virtual_servers, of_service))
+
+
 def map_values(values: tuple[T, ...], change: Callable[[T], T | None]) -> tuple[T, ...]:
     """Apply `change` to the values and drop those that become None. Return the same tuple if nothing
     changed."""

@@ -59,8 +59,11 @@ def find_template(name: str) -> str:
     return bundled if not os.path.lexists(name) and "/" not in name and os.path.isfile(bundled) else name
 
 
-def name_of(template: str) -> str:
-    """Return the path of the rendered text: beside the template, for relative includes."""
+def name_of(template: str, values: str | None = None) -> str:
+    """Return the path of the rendered text, for relative includes and the side file. It is beside the
+    template, or for a bundled one beside the values."""
+    if values is not None and os.path.dirname(os.path.abspath(template)) == BUNDLED:
+        return f"{values}.rendered"
     for suffix in SUFFIXES:
         if template.endswith(suffix):
             return template.removesuffix(suffix)

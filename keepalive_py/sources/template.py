@@ -24,6 +24,8 @@ from jinja2 import nodes
 from jinja2.loaders import split_template_path
 from jinja2.sandbox import ImmutableSandboxedEnvironment
 
+from keepalive_py.config.keywords.teams import NAME
+from keepalive_py.sources import empty_values
 from keepalive_py.sources.quoting import FILTERS
 from keepalive_py.sources.registered import ALLOW_EMPTY, Pools, is_empty_used
 from keepalive_py.sources.rendered import Rendered, SourceLine, TemplateError, name_of
@@ -42,7 +44,7 @@ MARK: Final = re.compile(f"{BEGIN}([0-9]+),([0-9]+){END}")
 def rendered(template: str, values: str | None, node: str, registered: Pools | None = None) -> Rendered:
     """Render a template. Mistakes of the operator are in `error` of the result."""
     workshop = _Workshop(template)
-    result = Rendered(name_of(template), files=(template,))
+    result = Rendered(name_of(template, values), files=(template,))
     pools = Pools(registered or {})
     try:
         variables = {
@@ -53,6 +55,7 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
         result.text = workshop.run(variables)
         result.places = workshop.places(variables, result.text)
         _judge_characters(result)
+        empty_values.refuse_outside_comments(result)
         if is_empty_used(pools):
             result.text += ALLOW_EMPTY
     except TemplateError as error:
@@ -193,14 +196,18 @@ class _Environment(ImmutableSandboxedEnvironment):
             lstrip_blocks=True,
             keep_trailing_newline=True,
             cache_size=0,
+            finalize=empty_values.mark,
         )
-        self.filters.update(FILTERS)
+        self.filters.update({name: empty_values.keeping_marks(each) for name, each in FILTERS.items()})
+        self.filters[empty_values.FILTER] = empty_values.mark_entries
+        self.tests["service_name"] = lambda text: NAME.fullmatch(str(text)) is not None
         self.end = math.inf  # when rendering is given up, in seconds of `time.monotonic`
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
         """Add a check of the time to each loop and macro: a thread that renders cannot be ended in
         another way."""
         tree = super()._parse(source, name, filename)
+        empty_values.mark_operands(tree)
         for loop in tree.body:
             if _turns(loop) > MAX_TURNS:
                 raise TemplateError(

@@ -3,6 +3,7 @@
 A schema is YAML in the shape of the values. `key?` may be left out, `key??` also empty or false. `ANY` stands
 for each key, a list has the schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or
 a literal word. Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
+`AT_LEAST_ONE: a | b` requires one of these optional keys.
 
 The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
 another type, is only a warning. A reload refuses a new one.
@@ -24,6 +25,7 @@ __all__ = ["KeyPath", "WrongValue", "checked", "keys_of"]
 
 KeyPath = tuple[str | int, ...]
 
+AT_LEAST_ONE: Final = "AT_LEAST_ONE"
 OWN_PREFIX: Final = "x-"  # of keys that are not checked
 BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 
@@ -88,7 +90,7 @@ TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
 
 
 def keys_of(schema: dict[str, Any]) -> dict[str, Any]:
-    return {key.rstrip("?"): inner for key, inner in schema.items()}
+    return {key.rstrip("?"): inner for key, inner in schema.items() if key != AT_LEAST_ONE}
 
 
 def checked(value: Any, schema: Any, warnings: list[WrongValue], path: KeyPath = ()) -> Any:
@@ -127,6 +129,9 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
     for key in schema:
         if key in known and key != "ANY" and key not in result:
             raise WrongValue((*path, key), "is missing")
+    alternatives = str(schema.get(AT_LEAST_ONE, "")).replace("|", " ").split()
+    if alternatives and result.keys().isdisjoint(alternatives):
+        raise WrongValue((*path, alternatives[0]), "is missing")
     return result
 
 

@@ -28,12 +28,17 @@ class LogRouter:
 
     def __init__(self) -> None:
         self.handlers: list[LogHandler] = []
+        self.last_error = ""
 
     def write(self, line: LogLine) -> None:
         for handler in self.handlers:
             handler.write(line)
 
-    debug = info = warning = error = critical = write
+    def error(self, line: LogLine) -> None:
+        self.last_error = line.text
+        self.write(line)
+
+    debug = info = warning = critical = write
 
     def replace(self, handlers: Iterable[LogHandler]) -> None:
         self.close()

@@ -19,6 +19,7 @@ class Options:
     extra_file: str | None = None  # ours: a side file with our own keywords
     template: str | None = None  # ours: made from this, with `values`, in place of config_file
     values: str | None = None
+    checkout: str | None = None  # ours: the directory that stands for /etc/keepalived
     config_id: str | None = None  # None: the node name
     all_config: bool = False  # a missing include is an error
     watch: bool = False  # ours: reload by itself when the files change
@@ -32,6 +33,7 @@ class Options:
     config_test: bool = False
     config_test_log: str | None = None  # None: stderr
     dry_run: bool = False  # ours: print the plan, change nothing
+    checks_only: bool = False  # ours: run the health checks, change nothing
     serve_checkers: bool = True  # -P: only VRRP
     run_vrrp: bool = True  # -C: only the health checkers
     keep_vips: bool = False  # when the daemon stops

@@ -11,8 +11,10 @@ Both locks belong to open file descriptions, so they survive the fork into the b
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
+import re
 import struct
 
 from keepalive_py.sources.files import content_of
@@ -21,6 +23,8 @@ from keepalive_py.system.atomic_write import open_for_writing
 # struct flock on 64-bit Linux: type, whence, start, length, pid (fcntl(2)).
 FLOCK = struct.Struct("@hhqqi4x")
 CREATE = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+MAX_BYTES = 64
+ONLY_A_PID = re.compile(rb"\s*\d*[\s\0]*")  # a power cut can leave zeros
 
 
 class AlreadyRunning(Exception):
@@ -39,6 +43,7 @@ class PidFile:
         self.path = path
         self.pid: int | None = None
         self.lock_path = f"{path}.lock"
+        refuse_other_content(path)
         os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
         self.lock = lock(self.lock_path)
         try:
@@ -63,10 +68,20 @@ class PidFile:
         remove(self.lock_path, self.lock)
 
 
+def refuse_other_content(path: str) -> None:
+    """Raise FileExistsError for a file that holds more than a pid: we would overwrite and delete it."""
+    try:
+        is_other = not ONLY_A_PID.fullmatch(content_of(path, MAX_BYTES))
+    except OSError as error:
+        is_other = error.errno == errno.EFBIG  # opening it for writing reports the other errors
+    if is_other:
+        raise FileExistsError(errno.EEXIST, "it is to be a pid file, but holds something else", path)
+
+
 def names_another(path: str, pid: int | None) -> bool:
     """Tell whether a pid file is that of a living process other than `pid` and the caller."""
     try:
-        named = int(content_of(path, 64))
+        named = int(content_of(path, MAX_BYTES))
     except (OSError, ValueError):
         return False
     return named not in (pid, os.getpid()) and os.path.exists(f"/proc/{named}")

@@ -39,6 +39,8 @@ def state_directory(
     options: Options, environment: Mapping[str, str] = os.environ, *, read_only: bool = False
 ) -> StateDirectory:
     """Return the directory of the command line or of systemd, or one that saves nothing."""
+    if options.checks_only:
+        return StateDirectory("")
     path = options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0]
     return StateDirectory(path or environment.get("KEEPALIVE_PY_STATE_DIRECTORY", ""), read_only=read_only)
 

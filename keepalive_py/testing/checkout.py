@@ -10,36 +10,31 @@ from pathlib import Path
 from typing import Any, Final
 
 from keepalive_py.config.language.source import Source, SourceProblem
-from keepalive_py.config.preprocess.includes import escaped
-from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import node_of
+from keepalive_py.daemon.reload.loading import main_directory, node_of
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
-from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import SUFFIXES, find_template
-from keepalive_py.system.options import DEFAULT_CONFIG
 from keepalive_py.system.state_directory import state_directory
 
 __all__ = ["CONFIG_DIRECTORY", "Checkout", "ConfigSource", "Values"]
 
-CONFIG_DIRECTORY: Final = os.path.dirname(DEFAULT_CONFIG)
-INSTALLED: Final = re.compile(rf"(?:/usr/local)?{CONFIG_DIRECTORY}(/.*|)", re.DOTALL)
+FILE_NAME: Final = re.compile(r"[^\s#!]+\.(conf|cfg|j2|jinja2?)")  # no configuration looks like this
 CONFIG_FILE, VALUES_FILE = "given.conf", "given.json"  # for what the test gives without a file
 
 ConfigSource = str | os.PathLike[str]  # a text, or the path of a file
 Values = str | os.PathLike[str] | Mapping[str, Any]  # the path of a file, or its content
 
 
-class Checkout:
+class Checkout(CheckoutFiles):
     """A `Source` in which the directory of the main file stands for /etc/keepalived, unless the test
     `reaches` the real one. It writes only to `home`, the daemon's own directory."""
 
     def __init__(self, home: Path, *, reaches: bool = False) -> None:
-        self.directory = os.path.abspath(home)
+        super().__init__(os.path.abspath(home), reaches=reaches)
         self._home = home
-        self._reaches = reaches
         self._texts: dict[str, str] = {}  # in the place of the main file
 
     def first_options(
@@ -63,6 +58,8 @@ class Checkout:
     def next_options(self, options: Options, config: ConfigSource | None, values: Values | None) -> Options:
         """Return the command line for another main file, another text in its place, or other values."""
         main, is_template = options.template or options.config_file, options.template is not None
+        if isinstance(config, str) and FILE_NAME.fullmatch(config):
+            config = Path(config)
         if isinstance(config, os.PathLike):
             is_template &= os.path.abspath(config) == os.path.abspath(main)
             main, self._texts = find_template(os.fspath(config)), {}
@@ -73,12 +70,14 @@ class Checkout:
         if isinstance(values, Mapping):
             (self._home / VALUES_FILE).write_text(json.dumps(dict(values), indent=1, default=str))
             values = self._home / VALUES_FILE
-        self.directory = os.path.dirname(os.path.abspath(main))
         if is_template or values is not None or main.endswith(SUFFIXES):
-            return replace(
+            options = replace(
                 options, template=main, values=find_template(os.fspath(values)) if values else options.values
             )
-        return replace(options, config_file=main, template=None)
+        else:
+            options = replace(options, config_file=main, template=None)
+        self.directory = main_directory(options)
+        return options
 
     def source(self, options: Options) -> Source:
         """Return the files, or the rendered template with them."""
@@ -88,27 +87,7 @@ class Checkout:
         state = state_directory(options, {}).path
         return render_limited(options.template, options.values, node_of(options), state, inputs).among(self)
 
-    def path(self, path: str) -> str:
-        """Return the file that stands for one of the configuration."""
-        return self._below(self.directory, path)
-
-    def script(self, script: Script) -> Script:
-        argv = tuple(map(self.path, script.argv))
-        return script if argv == script.argv else replace(script, argv=argv)
-
-    def pattern(self, pattern: str) -> str:
-        return self._below(escaped(self.directory), pattern)
-
-    def _below(self, directory: str, path: str) -> str:
-        if self._reaches or INSTALLED.fullmatch(self.directory):
-            return path
-        match = INSTALLED.fullmatch(os.path.normpath(re.sub("/+", "/", path)))
-        return directory + match[1] if match else path
-
     def read(self, path: str) -> bytes | SourceProblem:
         if path in self._texts:
             return self._texts[path].encode("utf-8", "surrogateescape")
-        return FileSystem().read(self.path(path))
-
-    def glob(self, pattern: str) -> list[str]:
-        return FileSystem().glob(self.pattern(pattern))
+        return super().read(path)

@@ -22,6 +22,7 @@ from keepalive_py.errors import ConfigError
 from keepalive_py.notify.script_check import ScriptChecker, replace_fields
 from keepalive_py.notify.security import ScriptPolicy, daemon_account
 from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.sources.checkout import is_lost_include
 from keepalive_py.system import log
 from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
 from keepalive_py.testing.doubts import warn
@@ -56,7 +57,7 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     or an include that the checkout lacks. Another loss that `-t` accepts is a warning."""
     ready = loaded(options, checkout=checkout)
     why = start_obstacle(options, ready)
-    refused = [each for each in ready.losses if each.severity is Severity.ERROR or _is_about_checkout(each)]
+    refused = [each for each in ready.losses if each.severity is Severity.ERROR or is_lost_include(each)]
     if why or (strict and refused):
         shown = [each for each in ready.diagnostics if each in refused or (why and each in ready.errors)]
         text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
@@ -69,10 +70,6 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
         warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
         warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))
     return ready
-
-
-def _is_about_checkout(loss: Diagnostic) -> bool:
-    return any(CONFIG_DIRECTORY in path for path in loss.paths)
 
 
 def vetted(

@@ -133,7 +133,8 @@ def python_names():
     for name, value in {
         **{name: getattr(testing, name) for name in testing.__all__},
         "Options": Options,
-        **names_of_python_checks(),
+        **names_of("python_checks"),
+        **names_of("library"),
     }.items():
         yield f"python {name}"
         if isinstance(value, enum.EnumType):
@@ -150,11 +151,11 @@ def python_names():
                     yield from parameter_names(f"{name}.{member}", getattr(value, member))
 
 
-def names_of_python_checks():
-    if not (PACKAGE / "python_checks").exists():
+def names_of(part):
+    if not (PACKAGE / part).exists() and not (PACKAGE / f"{part}.py").exists():
         return {}
-    module = importlib.import_module("keepalive_py.python_checks")
-    return {f"python_checks.{name}": getattr(module, name) for name in module.__all__}
+    module = importlib.import_module(f"keepalive_py.{part}")
+    return {f"{part}.{name}": getattr(module, name) for name in module.__all__}
 
 
 def parameter_names(name, function):

@@ -26,7 +26,7 @@ LAYERS = {
     },
     "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "observer", "snmp", "dbus"},
     "daemon": {"daemon"},
-    "programs": {"cli", "testing", "lab", "pytest_plugin", "__main__"},
+    "programs": {"cli", "testing", "lab", "library", "pytest_plugin", "__main__"},
 }  # fmt: skip
 LAYER_OF = {name: layer for layer, names in LAYERS.items() for name in names}
 PURE = LAYERS["pure"] - {"__init__", "errors"}  # they read the version, and the texts of errno

@@ -18,8 +18,8 @@ from keepalive_py.cli.commands.daemon.lists import service_option
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.terminal import format_milliseconds
 from keepalive_py.config.blocks.dns_pool import DnsPool
-from keepalive_py.config.model import CheckConfig, Config, RealServer
-from keepalive_py.daemon.reload.loading import load
+from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
+from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.status.selection import is_server, is_service, parse_name
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.messages.names import rs_name, vs_name
@@ -60,7 +60,7 @@ def run(args: argparse.Namespace) -> int:
         processors=[lambda logger, level, fields: str(fields["event"])],
         logger_factory=lambda *_: structlog.PrintLogger(sys.stderr),
     )
-    rows = asyncio.run(try_checks(config, ScriptCredentials(ready.policy) if os.geteuid() == 0 else None))
+    rows = asyncio.run(try_checks(config, credentials_of(ready)))
     if args.json:
         print_json(rows)
     else:
@@ -71,13 +71,19 @@ def run(args: argparse.Namespace) -> int:
     return EXIT_UNKNOWN if "unknown" in results or ready.errors or ready.disabled else 0
 
 
-def select(config: Config, server: str, service: str | None) -> Config:
+def credentials_of(ready: LoadedConfig) -> ScriptCredentials | None:
+    return ScriptCredentials(ready.policy) if os.geteuid() == 0 else None
+
+
+def select(config: Config, server: str | None, service: str | None) -> Config:
     """Return the configuration with these real servers only. A `dns_pool` has one if it could list it."""
-    config = fill_pools(config, lambda vs, pool: possible_members(pool, server))
+    config = fill_pools(config, lambda vs, pool: possible_members(pool, server) if server else [])
     services = (
         replace(
             vs,
-            real_servers=tuple(as_caller(rs) for rs in vs.real_servers if is_server(vs, rs.endpoint, server)),
+            real_servers=tuple(
+                as_caller(rs) for rs in vs.real_servers if not server or is_server(vs, rs.endpoint, server)
+            ),
         )
         for vs in config.virtual_servers
         if not service or is_service(vs, service, config)
@@ -107,29 +113,37 @@ def as_caller(rs: RealServer) -> RealServer:
 
 
 async def try_checks(config: Config, credentials: ScriptCredentials | None) -> list[Row]:
-    engine = Engine(registry=REGISTRY, on_error=lambda *_: None, resolve=credentials or (lambda script: None))
+    engine = Engine(
+        registry=REGISTRY, on_error=lambda *_: None, resolve=credentials or (lambda script: None), share=False
+    )
     engine.ssl_files = config.ssl
     engine.attach(asyncio.get_running_loop())
     workers = Workers(engine, shows_output=True)
     try:
         await workers.prepare(config)
         await workers.wait_imported()
-        return [
-            {"service": vs_name(vs), "server": rs_name(vs, rs.endpoint), **await try_check(engine, check)}
-            for vs in config.virtual_servers
-            for rs in vs.real_servers
-            for check in rs.checks
+        checks = [
+            (vs, rs, check) for vs in config.virtual_servers for rs in vs.real_servers for check in rs.checks
         ]
+        return await asyncio.gather(*(try_check(engine, *each) for each in checks))
     finally:
         await workers.close()
         await engine.close()
 
 
-async def try_check(engine: Engine, check: CheckConfig) -> Row:
+async def try_check(engine: Engine, vs: VirtualServer, rs: RealServer, check: CheckConfig) -> Row:
     verdict, seconds = (
         (NEEDS_DAEMON, 0.0) if REGISTRY[check.KIND].probe is None else await run_once(engine, check)
     )
+    return row_of(vs, rs, check, verdict, seconds)
+
+
+def row_of(
+    vs: VirtualServer, rs: RealServer, check: CheckConfig, verdict: Verdict, seconds: float = 0.0
+) -> Row:
     return {
+        "service": vs_name(vs),
+        "server": rs_name(vs, rs.endpoint),
         "kind": check.KIND,
         "label": check.label(),
         "result": type(verdict).__name__.lower(),

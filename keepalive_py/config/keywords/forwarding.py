@@ -1,6 +1,6 @@
 """The forwarding method: `lvs_method`, alias `lb_kind`. Pure.
 
-Syntax: NAT | DR | TUN | FNAT [type ipip|gue|gre] [port N] [nocsum|csum|remcsum].
+Syntax: NAT | DR | TUN | FNAT [type ipip|gue|gre] [port N] [nocsum|csum|remcsum]. FULLNAT is FNAT.
 """
 
 from __future__ import annotations
@@ -59,6 +59,7 @@ class Method:
 
 
 _METHODS: Final = {method.value: method for method in Forwarding}
+_SPELLINGS: Final = {**_METHODS, "FULLNAT": Forwarding.FNAT}
 _TYPES: Final = {tunnel.name.lower(): tunnel for tunnel in TunnelType}
 _CHECKSUMS: Final = {checksum: TunnelChecksum[checksum.upper()] for checksum in ("nocsum", "csum", "remcsum")}
 _PORT: Final = Integer(1, 65535)
@@ -74,11 +75,11 @@ class MethodKind(Kind):
         text = line.text(1)
         if text is None:
             raise MissingValue(line.keyword, ", ".join(_METHODS))
-        forwarding = _METHODS.get(text)
+        forwarding = _SPELLINGS.get(text)
         if forwarding is None:
             raise BadValue(
                 f"`{text}` is not a forwarding method",
-                expected=text.upper() if text.upper() in _METHODS else ", ".join(_METHODS),
+                expected=text.upper() if text.upper() in _SPELLINGS else ", ".join(_METHODS),
                 code="unknown-choice",
                 notes=("the line is ignored, and the default is NAT",),
             )

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.connection_limits import ConnectionLimiter
 from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.guesses import TokenAuthenticator
-from keepalive_py.control.http.tokens import BadTokens, Tokens, read_tokens
+from keepalive_py.control.http.tokens import BadTokens, NoTokens, Tokens, read_tokens
 from keepalive_py.control.http.unix_socket import load_server
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
@@ -28,6 +28,30 @@ if TYPE_CHECKING:
     from keepalive_py.control.http.server import Server
 
 REMEDY: Final = "correct the files or the address of the block `control`"
+
+
+class TokensFile(NamedTuple):
+    """Why a tokens file cannot be used, or "". `modified_at` tells two edits with the same mistake apart."""
+
+    mistake: str = ""
+    modified_at: int = 0
+    is_missing: bool = False
+
+
+async def inspect_tokens(path: str) -> TokensFile:
+    def inspect() -> TokensFile:
+        try:
+            read_tokens(path)
+        except NoTokens as error:
+            return TokensFile(str(error), is_missing=True)
+        except BadTokens as error:
+            return TokensFile(str(error), os.stat(path).st_mtime_ns)
+        return TokensFile()
+
+    try:
+        return await disk.run(path, inspect)
+    except OSError as error:
+        return TokensFile(describe(error))
 
 
 class TcpListener:
@@ -42,12 +66,24 @@ class TcpListener:
         self.condition = Condition()
         self._lock = asyncio.Lock()
         self._deferred = Deferred()
+        self._configured: TokensFile | None = None
+
+    async def find_new_mistakes(self, block: ControlApi) -> list[str]:
+        """Return why an edit of the tokens would not take effect. A file that was just as broken at the last
+        start or reload does not hold up other changes."""
+        file = await inspect_tokens(block.tokens)
+        if not file.mistake or file == self._configured:
+            return []
+        if file.is_missing and self.server is None:
+            return []  # no old token stays valid, and the reload itself names a missing file
+        return [f"the tokens cannot be read, so a removed one would stay valid: {file.mistake}"]
 
     async def configure(self, block: ControlApi | None) -> None:
         """Listen as `block` says; not at all for None."""
         if block is None:
             await self.close()
         else:
+            self._configured = await inspect_tokens(block.tokens)
             await self._deferred.run(lambda: self._keep(block))
 
     async def _keep(self, block: ControlApi) -> None:

@@ -6,18 +6,23 @@
     shop      operator   sha256:60303ae22b998861...  services=shop-https,shop-api
 
 A token is written as it is, or as its SHA-256. With `services=` it is limited to the virtual servers with
-these names. A file that other users can read or write is refused.
+these names. A word that begins with `#` starts a comment, except in the place of the token.
+A file that other users can read or write is refused.
 """
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import hmac
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterator, Mapping
+from typing import Final, cast
 
+from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.config.keywords.teams import NAME, NAME_RULE
 from keepalive_py.config.language.characters import clean_text, misleading_characters
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
+from keepalive_py.config.model import Config
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.sources.secret_files import read_secret
@@ -26,12 +31,17 @@ MIN_TOKEN_LENGTH: Final = 20  # characters
 DIGEST_PREFIX: Final = "sha256:"
 SERVICES_PREFIX: Final = "services="
 ROLES: Final = {role.word: role for role in (Role.READER, Role.OPERATOR)}
+TOKEN_POSITION: Final = 2  # among the words of a line
 MAX_TOKENS: Final = 10_000  # lines
 MAX_FILE_BYTES: Final = 4 << 20  # bytes
 
 
 class BadTokens(Exception):
     """The file cannot be used. The message is for the operator."""
+
+
+class NoTokens(BadTokens):
+    """The file is missing or closed to this user, as is usual where the daemon does not run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,18 +76,46 @@ def read_tokens(path: str) -> Tokens:
     try:
         text = clean_text(read_secret(path, MAX_FILE_BYTES).content)
     except OSError as error:
-        raise BadTokens(f"{path}: {error.strerror}") from None
+        is_elsewhere = error.errno in (errno.ENOENT, errno.EACCES)
+        raise (NoTokens if is_elsewhere else BadTokens)(f"{path}: {error.strerror}") from None
     except UnicodeDecodeError:
         raise BadTokens(f"{path}: not UTF-8 text") from None
-    lines = [(number, line.split()) for number, line in enumerate(text.splitlines(), 1)]
-    by_line = {
-        number: parse_token(path, number, words) for number, words in lines if words and words[0][0] != "#"
-    }
+    lines = [(number, words_of(line)) for number, line in enumerate(text.splitlines(), 1)]
+    by_line = {number: parse_token(path, number, words) for number, words in lines if words}
     refuse_two_scopes(path, by_line)
     tokens = list(by_line.values())
     if len(tokens) > MAX_TOKENS:
         raise BadTokens(f"{path}: {len(tokens)} tokens, the limit is {MAX_TOKENS}")
     return Tokens(tokens)
+
+
+def words_of(line: str) -> list[str]:
+    """Return the words before the comment."""
+    words = line.split()
+    for position, word in enumerate(words):
+        if word.startswith("#") and position != TOKEN_POSITION:
+            return words[:position]
+    return words
+
+
+def examine_tokens(config: Config) -> Iterator[Diagnostic]:
+    """Yield what is wrong with the tokens of a configuration that has a `control` block."""
+    block = cast(ControlApi, config.extensions["control"][0])
+    try:
+        tokens = read_tokens(block.tokens).tokens
+    except NoTokens as error:
+        yield Diagnostic(
+            Severity.WARNING, "tokens", f"the tokens are not checked: {error}", block.where, loses=False
+        )
+        return
+    except BadTokens as error:
+        yield Diagnostic(Severity.ERROR, "tokens", str(error), block.where, exit_class=ExitClass.GENERAL)
+        return
+    names = {vs.name for vs in config.virtual_servers}
+    for token in tokens:
+        for name in sorted(set(token.caller.services or ()) - names):
+            summary = f"{block.tokens}: {token.caller.name} is limited to `{name}`, which is no service"
+            yield Diagnostic(Severity.WARNING, "tokens", summary, block.where, loses=False)
 
 
 def refuse_two_scopes(path: str, by_line: Mapping[int, Token]) -> None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from keepalive_py import dataclasses
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
-from keepalive_py.config.build import Loaded, scripts_of
+from keepalive_py.config.build import SIDE_FILE, Loaded, scripts_of
 from keepalive_py.config.build import load as load_config
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
@@ -28,17 +28,20 @@ from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.references import Reference, own_interfaces, references
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.checkout import require_includes, with_programs_of
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.daemon.reload.host_addresses import address_references
+from keepalive_py.daemon.reload.only_checks import only_checks
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import NO_SCRIPT, ScriptPolicy
 from keepalive_py.problem import Problem
 from keepalive_py.problem import Severity as Urgency
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
+from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.registered import TemplateInputs
-from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake
+from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system import disk
 from keepalive_py.system.python_lacks import lack_of_instance, lack_of_node
 
@@ -156,7 +159,8 @@ def load(
     ready = adapted(loaded, options)
     if capture is None:
         exposed = filter(None, map(exposure, ready.files))
-        ready = dataclasses.replace(ready, remarks=(*ready.remarks, *exposed))
+        unread = unread_side_file(options, ready.files)
+        ready = dataclasses.replace(ready, remarks=(*ready.remarks, *exposed, *unread))
     return dataclasses.replace(ready, capture=recorded, begun=begun)
 
 
@@ -180,13 +184,15 @@ def read_recorded(
 
 def source_of(options: Options) -> Source:
     """Return the files, or the template with its values."""
+    files: Source = FileSystem() if options.checkout is None else CheckoutFiles(options.checkout)
     if options.template is None:
-        return FileSystem()
+        return files
     from keepalive_py.daemon.reload.rendering import render_limited
     from keepalive_py.system.state_directory import state_directory  # which imports the log
 
     disk.touch(options.template, options.values)
-    return render_limited(options.template, options.values, node_of(options), state_directory(options).path)
+    state = state_directory(options).path
+    return render_limited(options.template, options.values, node_of(options), state).among(files)
 
 
 def source_with(candidate: Candidate, options: Options) -> Source:
@@ -213,6 +219,23 @@ def usual_target(options: Options) -> str:
 
 def main_of(options: Options, source: Source) -> str:
     return source.main if isinstance(source, Rendered) else options.config_file
+
+
+def main_directory(options: Options) -> str:
+    """Return the directory in which relative includes start."""
+    main = options.config_file if options.template is None else name_of(options.template, options.values)
+    return os.path.dirname(os.path.abspath(main))
+
+
+def unread_side_file(options: Options, files: Iterable[str]) -> Iterator[str]:
+    """Yield a remark about a side file beside the values, if the template's directory counts instead."""
+    if options.values is None or options.extra_file is not None:
+        return
+    path = os.path.join(os.path.dirname(os.path.abspath(options.values)), SIDE_FILE)
+    with disk.using(path):
+        is_unread = os.path.isfile(path) and os.path.realpath(path) not in map(os.path.realpath, files)
+    if is_unread and os.path.dirname(path) != main_directory(options):
+        yield f"{path} is not read: put it beside the template, or name it with --extra-file"
 
 
 def node_of(options: Options) -> str:
@@ -245,10 +268,15 @@ def selected(loaded: Loaded, options: Options) -> Loaded:
     if loaded.config is not None and not options.speak_bfd:
         silent = dataclasses.replace(loaded.config, bfd_instances={})
         loaded = dataclasses.replace(loaded, config=silent)
+    if loaded.config is not None and options.checks_only:
+        loaded = dataclasses.replace(loaded, config=only_checks(loaded.config))
     return loaded
 
 
 def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
+    if loaded.config is not None and options.checkout is not None:
+        config = with_programs_of(CheckoutFiles(options.checkout), loaded.config)
+        loaded = dataclasses.replace(loaded, config=config)
     return vet_on_host(selected(loaded, options))
 
 
@@ -399,7 +427,8 @@ def parsed(
         random=random_number,
         directory=os.getcwd(),
     )
-    return load_config(main, source, reading, REGISTRY, extra, written, known)
+    loaded = load_config(main, source, reading, REGISTRY, extra, written, known)
+    return loaded if options.checkout is None else require_includes(loaded, CheckoutFiles(options.checkout))
 
 
 def random_number(low: int, high: int) -> int:

@@ -56,7 +56,7 @@ def render_limited(
         why = f"was not rendered within {error.timeout:g} s"
     else:
         if child.returncode == 0:
-            return _decode(template, json.loads(child.stdout))
+            return _decode(name_of(template, values), json.loads(child.stdout))
         why = {
             -signal.SIGPROF: f"takes more than {seconds} s of CPU time",
             EXIT_MEMORY: f"needs more than {memory // MEGABYTE} MB of memory",
@@ -64,7 +64,7 @@ def render_limited(
             child.returncode,
             f"cannot be rendered (status {child.returncode}): {''.join(child.stderr.splitlines()[-1:])}",
         )
-    return Rendered(name_of(template), files=files, error=TemplateError(why, template).diagnostic())
+    return Rendered(name_of(template, values), files=files, error=TemplateError(why, template).diagnostic())
 
 
 def main() -> None:
@@ -111,11 +111,11 @@ def _encode(result: Rendered) -> dict[str, Any]:
     }
 
 
-def _decode(template: str, reply: dict[str, Any]) -> Rendered:
+def _decode(main: str, reply: dict[str, Any]) -> Rendered:
     places = [place and tuple(place) for place in reply["places"]]
     error = reply["error"] and TemplateError(*reply["error"]).diagnostic()
     return Rendered(
-        name_of(template),
+        main,
         reply["text"],
         tuple(reply["files"]),
         error,

@@ -12,12 +12,13 @@ from keepalive_py import __version__
 from keepalive_py.cli.commands import Command, print_json
 from keepalive_py.cli.input_files import register_stdin
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.cli.reading import load_with_tokens, with_checkout
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.review_formats import checkstyle, github, sarif
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
-from keepalive_py.daemon.reload.loading import load, read
+from keepalive_py.daemon.reload.loading import read
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.rendered import find_template
 
@@ -35,6 +36,14 @@ def reading_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def checkout_argument(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--installed-includes",
+        action="store_true",
+        help="read this host's /etc/keepalived, and not the file's directory in its place",
+    )
+
+
 def file_arguments(parser: argparse.ArgumentParser) -> None:
     help = f"configuration file (default {DEFAULT_CONFIG}; - reads standard input)"
     parser.add_argument("file", metavar="FILE", nargs="?", default=DEFAULT_CONFIG, help=help)
@@ -43,6 +52,7 @@ def file_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("-v", "--values", metavar="FILE", help="values for the template, in YAML or JSON")
     reading_arguments(parser)
+    checkout_argument(parser)
 
 
 def options_of(arguments: argparse.Namespace, file: str) -> Options:
@@ -50,13 +60,14 @@ def options_of(arguments: argparse.Namespace, file: str) -> Options:
     template, values = (getattr(arguments, name, None) for name in ("template", "values"))
     if values and not template:
         raise KeepaliveError("-v needs -t")
-    return Options(
+    options = Options(
         config_file=file,
         extra_file=arguments.extra_file,
         config_id=arguments.config_id,
         template=template and find_template(template),
         values=values and find_template(values),
     )
+    return options if getattr(arguments, "installed_includes", True) else with_checkout(options)
 
 
 def check_arguments(parser: argparse.ArgumentParser) -> None:
@@ -76,7 +87,7 @@ def format_arguments(parser: argparse.ArgumentParser) -> None:
 
 def check(arguments: argparse.Namespace) -> int:
     """Return the exit status of `keepalived -t`, but 5 if the file does not exist."""
-    ready = load(options_of(arguments, arguments.file))
+    ready = load_with_tokens(options_of(arguments, arguments.file))
     status = ready.exit_status_of_test or (5 if ready.config is None else 0)
     if arguments.format in FORMATS:
         print(FORMATS[arguments.format](ready.diagnostics), end="")
@@ -102,21 +113,27 @@ def compare_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("old", metavar="OLD", help="configuration file; - reads standard input")
     parser.add_argument("new", metavar="NEW", help="configuration file")
     reading_arguments(parser)
+    checkout_argument(parser)
 
 
 def compare(arguments: argparse.Namespace) -> int:
     """Return the exit status of diff(1): 0 if they are equivalent, 1 if they differ, 2 if one is invalid."""
     configs = []
+    errors = []
     for file in (arguments.old, arguments.new):
         loaded = read(options_of(arguments, file))
         print_diagnostics(loaded.diagnostics, sys.stderr)
         if loaded.config is None:
             return 2
         configs.append(loaded.config)
+        losses = (each for each in loaded.diagnostics if each.is_loss)
+        errors.append({each.summary for each in losses if each.severity is Severity.ERROR})
     changes = diff(*configs)
     for change in changes:
         print(change)
-    return 1 if changes else 0
+    if changes:
+        return 1
+    return 2 if errors[1] - errors[0] else 0  # they may be equal only because the addition is invalid
 
 
 COMMANDS = (

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 
 from keepalive_py.cli.commands import Command
-from keepalive_py.cli.commands.config.check import options_of, reading_arguments
+from keepalive_py.cli.commands.config.check import checkout_argument, options_of, reading_arguments
 from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.tools.fmt import format_text
@@ -28,6 +28,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--flat", action="store_true", help="print the parsed configuration, without comments and includes"
     )
     reading_arguments(parser)
+    checkout_argument(parser)
 
 
 def run(args: argparse.Namespace) -> int:

@@ -14,7 +14,7 @@ from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.keywords.forwarding import Tunnel, TunnelChecksum, TunnelType
 from keepalive_py.config.language.characters import clean_text
-from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.lint import lint as find_doubtful
 from keepalive_py.config.tools.render import as_json
@@ -39,6 +39,8 @@ def lint(args: argparse.Namespace) -> int:
     if loaded.config is None:
         print_diagnostics(loaded.diagnostics, sys.stderr)
         return 2
+    errors = [each for each in loaded.diagnostics if each.severity is Severity.ERROR and each.is_loss]
+    print_diagnostics(errors, sys.stderr)
     warnings = find_doubtful(loaded.config)
     if args.format in FORMATS:
         print(FORMATS[args.format](warnings), end="")
@@ -46,6 +48,8 @@ def lint(args: argparse.Namespace) -> int:
         print_json([as_json(warning) for warning in warnings])
     else:
         print_diagnostics(warnings, sys.stdout)
+    if errors:
+        return 2
     return 1 if warnings else 0
 
 

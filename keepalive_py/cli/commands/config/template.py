@@ -7,10 +7,11 @@ import os
 import sys
 
 from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands.config.check import checkout_argument
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
 from keepalive_py.cli.output import print_diagnostics, write_document
+from keepalive_py.cli.reading import load_with_tokens, with_checkout
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.rendered import find_template
@@ -28,6 +29,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="create the text for this node (default: this one)",
     )
     parser.add_argument("--check", action="store_true", help="also check the text as a configuration")
+    checkout_argument(parser)
     parser.add_argument("--list", action="store_true", help="list the templates of keepalive-py")
 
 
@@ -46,11 +48,14 @@ def run(args: argparse.Namespace) -> int:
     if not args.check:  # which reports them itself
         print_diagnostics(result.warnings, sys.stderr)
     write_document(result.text)
-    return check(Options(template=template, values=values, config_id=args.node)) if args.check else 0
+    if not args.check:
+        return 0
+    options = Options(template=template, values=values, config_id=args.node)
+    return check(options if args.installed_includes else with_checkout(options))
 
 
 def check(options: Options) -> int:
-    ready = load(options)
+    ready = load_with_tokens(options)
     print_diagnostics(ready.diagnostics, sys.stderr)
     for remark in ready.remarks:
         print(remark, file=sys.stderr)

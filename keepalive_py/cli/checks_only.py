@@ -1,0 +1,85 @@
+"""`keepalive-py --checks-only`: try a file's health checks in the foreground, also beside a daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import sys
+
+from keepalive_py.cli import start
+from keepalive_py.cli.client import checks_only_socket
+from keepalive_py.cli.options import UsageError
+from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.cli.reading import with_checkout
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.model import GlobalDefs
+from keepalive_py.daemon.checks_only_host import ChecksOnlyHost
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.paths import NO_CONTROL, paths
+from keepalive_py.daemon.reload.loading import LoadedConfig, load
+from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.daemon.runtime import DaemonRuntime
+from keepalive_py.dataclasses import replace
+from keepalive_py.system import disk, late_imports, log, log_setup, process
+from keepalive_py.system.listeners import find_listener
+from keepalive_py.system.subprocesses import reset_signals
+from keepalive_py.system.systemd import ServiceNotifier
+from keepalive_py.system.tasks import LookupLoop
+
+__all__ = ["run_checks_only"]
+
+
+def run_checks_only(given: Options) -> int:
+    """Return the exit status. Raises UsageError."""
+    late_imports.guard()
+    process.fill_standard_descriptors()
+    options = confined(given)
+    ready = load(options, known=KnownBlocks())
+    print_diagnostics(ready.diagnostics, sys.stderr)
+    if start_obstacle(options, ready):
+        return ready.exit_status_at_start
+    if not start.open_logs(options, GlobalDefs()):
+        return start.EXIT_FATAL
+    try:
+        log.info(f"Running only the health checks of {options.template or options.config_file}; Ctrl-C stops")
+        if options.control != NO_CONTROL:
+            option = f"--control {shlex.quote(given.control)}" if given.control else "--checks-only"
+            log.info(f"See them with `keepalive-ctl {option} status` or `keepalive-ctl {option} dashboard`")
+        for remark in ready.remarks:
+            log.event(remark)
+        reset_signals()
+        process.raise_descriptor_limit(log.event)
+        with asyncio.Runner(loop_factory=LookupLoop) as runner:
+            return runner.run(run_until_stopped(options, ready))
+    finally:
+        disk.flush()
+        log_setup.OUTPUTS.close()
+
+
+def confined(options: Options) -> Options:
+    """Return options that share no socket, dump or syslog with another daemon. Raises UsageError."""
+    try:
+        own_socket = checks_only_socket()
+    except OSError as error:
+        raise UsageError(f"{error.filename}: {error.strerror}; set TMPDIR to another directory") from None
+    control = options.control or own_socket
+    if control != NO_CONTROL and find_listener(control) is not None:
+        raise UsageError(f"Another daemon has {control}: stop it, or name another socket with --control")
+    options = replace(
+        options,
+        dataplane="memory",
+        foreground=True,
+        watch=True,
+        log_console=True,
+        log_syslog=False,
+        snmp=False,
+        control=control,
+        dump_dir=options.dump_dir or os.path.dirname(own_socket),
+    )
+    return options if options.checkout else with_checkout(options)
+
+
+async def run_until_stopped(options: Options, ready: LoadedConfig) -> int:
+    files = replace(paths(options, ready.settings), vrrp_pid="")
+    return await DaemonRuntime(options, ready, files, ServiceNotifier({}), ChecksOnlyHost()).run()

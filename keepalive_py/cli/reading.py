@@ -1,0 +1,46 @@
+"""How commands read a configuration that no daemon runs yet."""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
+from keepalive_py.daemon.reload.loading import LoadedConfig, load, main_directory, read
+from keepalive_py.dataclasses import replace
+from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles, is_installed
+from keepalive_py.sources.files import FileSystem
+
+__all__ = ["load_with_tokens", "with_checkout"]
+
+
+def with_checkout(options: Options) -> Options:
+    """Let the directory of the main file stand for /etc/keepalived. A single new file, as deployment tools
+    test it, keeps the installed includes."""
+    directory = main_directory(options)
+    if is_installed(directory) or not os.path.isdir(directory):
+        return options
+    # In a directory such as /tmp, other users could supply includes and scripts.
+    is_shared = os.stat(directory).st_mode & stat.S_ISVTX
+    if is_shared or options.config_file in FileSystem.piped or is_single_file(options, directory):
+        directory = CONFIG_DIRECTORY
+    return replace(options, checkout=directory)
+
+
+def is_single_file(options: Options, directory: str) -> bool:
+    """Tell whether only this host has the includes of a file that is not named keepalived.conf."""
+    if os.path.basename(options.template or options.config_file) == os.path.basename(DEFAULT_CONFIG):
+        return False
+    checkout = CheckoutFiles(directory)
+    patterns = [pattern for pattern in read(options).watched if is_installed(pattern)]
+    return any(map(FileSystem().glob, patterns)) and not any(map(checkout.glob, patterns))
+
+
+def load_with_tokens(options: Options) -> LoadedConfig:
+    """Load a configuration, and add the mistakes in its tokens file."""
+    ready = load(options)
+    if ready.config is None or "control" not in ready.config.extensions:
+        return ready
+    from keepalive_py.control.http.tokens import examine_tokens  # imports hashlib
+
+    return replace(ready, diagnostics=(*ready.diagnostics, *examine_tokens(ready.config)))

@@ -1,0 +1,63 @@
+"""What changes in a configuration that is read from a checkout in place of /etc/keepalived."""
+
+from __future__ import annotations
+
+import os
+from typing import TypeVar
+
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import replace
+from keepalive_py.notify.script_check import map_checks, replace_fields
+from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles, is_installed, is_lost_include
+
+__all__ = ["require_includes", "with_programs_of"]
+
+T = TypeVar("T")
+
+
+def require_includes(loaded: Loaded, checkout: CheckoutFiles) -> Loaded:
+    """Name the directory that was read. Without one of its includes, the result has no configuration."""
+    watched = tuple(map(checkout.pattern, loaded.watched))
+    meaning = f"{checkout.directory} stands for {CONFIG_DIRECTORY}"
+    remedy = f"{meaning}: add the files there, or read this host's with --installed-includes"
+    if is_installed(checkout.directory):
+        remedy = (
+            f"put the file and its includes into a directory of their own, laid out as {CONFIG_DIRECTORY}"
+        )
+    config = loaded.config
+    diagnostics = []
+    if watched != loaded.watched:
+        diagnostics.append(Diagnostic(Severity.NOTE, "checkout", meaning))
+    for diagnostic in loaded.diagnostics:
+        if is_lost_include(diagnostic):
+            config = None
+            exit_class = diagnostic.exit_class or ExitClass.GENERAL
+            diagnostics.append(
+                replace(diagnostic, severity=Severity.ERROR, exit_class=exit_class, notes=(remedy,))
+            )
+        else:
+            diagnostics.append(diagnostic)
+    return replace(loaded, config=config, diagnostics=tuple(diagnostics), watched=watched)
+
+
+def with_programs_of(checkout: CheckoutFiles, config: Config) -> Config:
+    """Let checks and trackers use the scripts, functions and authorities that the checkout has."""
+
+    def find(path: str) -> str:
+        own = checkout.path(path)
+        return own if own != path and os.path.exists(own) else path
+
+    def relocate(block: T) -> T:
+        if script := getattr(block, "script", None):
+            block = replace_fields(block, script=replace(script, argv=tuple(map(find, script.argv))))
+        if call := getattr(block, "call", None):
+            file, _, function = call.rpartition(":")
+            block = replace_fields(block, call=f"{find(file)}:{function}")
+        if authority := getattr(block, "tls_ca", None):
+            block = replace_fields(block, tls_ca=find(authority))
+        return block
+
+    trackers = {name: relocate(tracker) for name, tracker in config.vrrp_scripts.items()}
+    return replace(map_checks(config, relocate), vrrp_scripts=trackers)
