@@ -17,6 +17,8 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
+    import pytest
+
     from keepalive_py.testing import Daemon, Pair, Server, VirtualClock
 
 
@@ -33,6 +35,20 @@ class PlainImports:
 
 sys.meta_path.insert(0, PlainImports)
 
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    help = "let each MISC_CHECK follow a mock backend instead of running"
+    parser.addini("keepalive_mock_scripts", help, type="bool", default=False)
+
+
+def settings_of(config: pytest.Config) -> dict[str, Any]:
+    """Return the arguments of the daemons that pytest.ini sets."""
+    try:
+        return {"mock_scripts": True} if config.getini("keepalive_mock_scripts") else {}
+    except ValueError:  # a conftest.py has imported the fixtures without the plugin
+        return {}
+
+
 with contextlib.suppress(ImportError):
     import pytest_asyncio
 
@@ -46,19 +62,25 @@ with contextlib.suppress(ImportError):
         await clock.aclose()
 
     @pytest_asyncio.fixture
-    async def mock_daemon(tmp_path: Path, virtual_clock: VirtualClock) -> AsyncIterator[StartDaemon]:
+    async def mock_daemon(
+        tmp_path: Path, virtual_clock: VirtualClock, pytestconfig: pytest.Config
+    ) -> AsyncIterator[StartDaemon]:
         """Start daemons on the virtual clock. The test sets the results of their checks."""
         async with contextlib.AsyncExitStack() as stack:
-            yield daemon_starter(stack, tmp_path, sockets=False, clock=virtual_clock)
+            yield daemon_starter(
+                stack, tmp_path, sockets=False, clock=virtual_clock, **settings_of(pytestconfig)
+            )
 
     @pytest_asyncio.fixture
-    async def live_daemon(tmp_path: Path) -> AsyncIterator[StartDaemon]:
+    async def live_daemon(tmp_path: Path, pytestconfig: pytest.Config) -> AsyncIterator[StartDaemon]:
         """Start daemons whose checks use real sockets, in real time unless they get a `clock`."""
         async with contextlib.AsyncExitStack() as stack:
-            yield daemon_starter(stack, tmp_path, sockets=True)
+            yield daemon_starter(stack, tmp_path, sockets=True, **settings_of(pytestconfig))
 
     @pytest_asyncio.fixture
-    async def mock_pair(tmp_path: Path, virtual_clock: VirtualClock) -> AsyncIterator[StartPair]:
+    async def mock_pair(
+        tmp_path: Path, virtual_clock: VirtualClock, pytestconfig: pytest.Config
+    ) -> AsyncIterator[StartPair]:
         """Start two or more daemons on one simulated network and the virtual clock."""
         from keepalive_py.testing import run_pair
         from keepalive_py.testing.loops import require_loop
@@ -70,7 +92,12 @@ with contextlib.suppress(ImportError):
             ) -> Pair:
                 require_loop(virtual_clock.loop)
                 home = new_directory(tmp_path, "pair")
-                options = {"directory": home, "clock": virtual_clock, **with_own_directory(options, tmp_path)}
+                options = {
+                    "directory": home,
+                    "clock": virtual_clock,
+                    **settings_of(pytestconfig),
+                    **with_own_directory(options, tmp_path),
+                }
                 return await stack.enter_async_context(run_pair(config, *names, **options))
 
             yield start

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import resource
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from aiohttp import web
 
+from keepalive_py.checkers.misc import MiscCheck
+from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.checkers.udp import UdpCheck
 from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.blocks.dns_pool import DnsPool
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, RealServer
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.pools.members import pools_of
@@ -82,11 +84,26 @@ class Backends:
         self.blackhole: Server | None = None
         self._by_server: dict[str, list[Target]] = {}  # by the name of the real server
         self._runners: dict[int, web.AppRunner] = {}  # by the id of the application
+        self.wants_mock: Callable[[RealServer, MiscCheck], bool] = lambda rs, check: False
+
+    def _checks(self, config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
+        """Yield the checks that need a backend. A mocked script uses that of another check of its server, or
+        else gets one as a TCP_CHECK would."""
+        for service in config.virtual_servers:
+            for rs in service.real_servers:
+                checks = [check for check in rs.checks if isinstance(check, NetworkCheckConfig)]
+                scripts = (check for check in rs.checks if isinstance(check, MiscCheck))
+                if not checks and any(self.wants_mock(rs, check) for check in scripts):
+                    checks.append(TcpCheck(target=rs.endpoint))
+                yield from ((rs.endpoint, check) for check in checks)
 
     def check_names(self, configs: list[Config]) -> None:
         """Raises LookupError for a name that no check would use."""
         known = {
-            name for config in configs for server, check in _checks(config) for name in _names(server, check)
+            name
+            for config in configs
+            for server, check in self._checks(config)
+            for name in _names(server, check)
         }
         pools = [pool for config in configs for vs in config.virtual_servers for pool in pools_of(vs)]
         known |= {name for name in self._named if any(_may_join(pool, name) for pool in pools)}
@@ -100,7 +117,7 @@ class Backends:
         """Start the backends that `config` needs. Those that exist keep their behaviour."""
         order = list(SERVER_KINDS)
         with inside(None):
-            for server, check in sorted(_checks(config), key=lambda pair: order.index(pair[1].KIND)):
+            for server, check in sorted(self._checks(config), key=lambda pair: order.index(pair[1].KIND)):
                 target = target_of(check)
                 if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
                     continue
@@ -161,6 +178,18 @@ class Backends:
             )
         return self._backends.get(target_of(check))
 
+    def of_server(self, endpoint: Endpoint) -> Backend | None:
+        """Return the backend that a mocked script of a real server follows; None if that server is real."""
+        own = (Target(endpoint, is_datagram=False), Target(endpoint, is_datagram=True))
+        for target in (*own, *self._by_server.get(str(endpoint), ())):
+            if target in self._backends:
+                return self._backends[target]
+        return self._without_own_backend(endpoint)
+
+    def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
+        """A server with only a PING_CHECK shares the backend of its host."""
+        return next(iter(self.of_host(endpoint.address)), None)
+
     def of_host(self, address: Address) -> list[Backend]:
         """Return the backends over TCP that have an address."""
         return [
@@ -200,14 +229,6 @@ class Backends:
             await self.blackhole.aclose()
         while self._runners:
             await self._runners.popitem()[1].cleanup()
-
-
-def _checks(config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
-    for service in config.virtual_servers:
-        for server in service.real_servers:
-            yield from (
-                (server.endpoint, check) for check in server.checks if isinstance(check, NetworkCheckConfig)
-            )
 
 
 def _may_join(pool: DnsPool, name: str) -> bool:

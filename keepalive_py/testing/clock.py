@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import threading
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
@@ -28,6 +29,7 @@ T = TypeVar("T")
 
 IDLE_TIMEOUT: Final = 1.0  # real seconds
 THREAD_TIMEOUT: Final = 30.0  # real seconds
+SLEEP_TIMEOUT: Final = 10.0  # real seconds for which a test may sleep while the clock stands
 START: Final = 2.0**22  # 48 days; from 2**24 on, a float is coarser than the nanosecond that asyncio needs
 IDLE_ITERATIONS: Final = 3  # iterations of the loop without a callback
 POLL_INTERVAL: Final = 0.0005  # real seconds
@@ -48,6 +50,7 @@ class VirtualClock:
         self.began = self.now
         self.busy: list[Busy] = []
         self.before_close: list[Callable[[], Awaitable[None]]] = []  # see `aclose`
+        self.driver: asyncio.Task[Any] | None = None  # the task of the test
         self._timed_out: set[Hashable] = set()
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
         self._count = 0
@@ -158,7 +161,26 @@ class VirtualClock:
         self._count += 1
         handle = self._call_at(_Deadline(when, self._count), callback, *args, **options)
         heapq.heappush(self._timers, (when, self._count, handle))
+        is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
+        if is_sleep and self.driver is not None and asyncio.current_task(self.loop) is self.driver:
+            self._watch_sleep(args[0])
         return handle
+
+    def _watch_sleep(self, sleep: asyncio.Future[None]) -> None:
+        """Fail a test that sleeps while nothing advances the clock. Only a thread still has the real time."""
+        began = self.now
+
+        def fail() -> None:
+            if self.now == began and not sleep.done() and not self.is_closed:
+                advice = "write `await lb.advance(seconds)` instead"
+                sleep.set_exception(
+                    RuntimeError(f"asyncio.sleep() never ends on the virtual clock: {advice}")
+                )
+
+        timer = threading.Timer(SLEEP_TIMEOUT, self.loop.call_soon_threadsafe, [fail])
+        timer.daemon = True
+        sleep.add_done_callback(lambda _: timer.cancel())
+        timer.start()
 
 
 class _Deadline(float):

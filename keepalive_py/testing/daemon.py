@@ -316,6 +316,7 @@ class Daemon(Faults, Expectations):
         self._is_running = True
         if self.environment.clock is not None:
             self.environment.clock.busy.append(self._pending_work)
+            self.environment.clock.driver = asyncio.current_task()
 
     @property
     def refusal(self) -> str:
@@ -492,7 +493,8 @@ async def run_daemon(
     options: Options | None = None,
     strict: bool = True,
     backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
-    run_scripts: bool = True,
+    run_scripts: bool | None = None,
+    mock_scripts: bool | None = None,
     reach: Iterable[str | os.PathLike[str]] = (),
     servers: Iterable[DescribedServer] | None = None,
     template: str | os.PathLike[str] | None = None,
@@ -507,6 +509,7 @@ async def run_daemon(
     without script security; no other script runs. `reach` names what the daemon may touch beyond the test's
     own (see Sandbox). `servers` describes all servers that exist, in place of `backends`. With `values`, or a
     name that ends in .j2, `config` is a template; so is the file `template`. `config_id` is for `@id` lines.
+    With `mock_scripts`, a MISC_CHECK follows the backend of its server, unless `run_scripts` is True.
     Raises ConfigError if the daemon would not start, and with `strict` if it would lose a part of the file.
     """
     played = create_backends(backends, servers) or (Backends() if sockets else None)
@@ -523,7 +526,7 @@ async def run_daemon(
             clock,
             Verdicts() if played is None else None,
             played,
-            Programs(runs_checks=run_scripts),
+            Programs.chosen(run_scripts, mock_scripts),
             Sandbox(reach),
         )
         daemon = create_daemon(config, environment, options, template, values, strict=strict)

@@ -10,6 +10,7 @@ from typing import Final
 
 from aiohttp import web
 
+from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, field
@@ -147,6 +148,11 @@ class DescribedBackends(Backends):
         if backend is not None or self._sandbox.is_named(str(address), port):
             return backend
         return self._absent[target_of(check).is_datagram, address in self._addresses]
+
+    def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
+        """A real server without a port stands for its whole host."""
+        on_host = None if endpoint.port else super()._without_own_backend(endpoint)
+        return on_host or self.of_check(TcpCheck(target=endpoint))
 
     def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
         if self._sandbox.is_named(str(endpoint.address), endpoint.port or None):

@@ -11,12 +11,20 @@ from typing import Final
 
 from keepalive_py.health.checker_state import behaviour_of
 from keepalive_py.health.service_state import ServerState
-from keepalive_py.health.verdict import Unknown
+from keepalive_py.health.verdict import Failed, Unknown
 from keepalive_py.net import Protocol
 from keepalive_py.testing.backends import Backends
 from keepalive_py.testing.spellings import service_name
 
-__all__ = ["CHECKED_KINDS", "KitWarning", "about_checks", "about_clients", "about_kind", "warn"]
+__all__ = [
+    "CHECKED_KINDS",
+    "KitWarning",
+    "about_checks",
+    "about_clients",
+    "about_kind",
+    "failing_checks",
+    "warn",
+]
 
 PACKAGE: Final = os.path.dirname(os.path.dirname(__file__))
 MAX_LISTED: Final = 5
@@ -26,6 +34,9 @@ CHECKED_KINDS: Final = frozenset((
     "weight_changed", "server_kept_despite_failure", "server_suppressed", "quorum_gained", "quorum_lost",
     "failover", "sorry_server_in", "pool_emptied",
 ))  # fmt: skip
+# The failures that a server, or a service, does not report if it has been down from the start.
+SERVER_FAILURES: Final = ("server_down", "check_failed")
+SERVICE_FAILURES: Final = ("quorum_lost", "pool_emptied", "sorry_server_in", "failover")
 
 
 class KitWarning(UserWarning):
@@ -53,6 +64,17 @@ def about_checks(servers: Iterable[ServerState], kind: str | None = None, *, are
                 yield f"{name} was never checked by its {check.KIND}, which runs every {check.delay_loop:g} s"
             elif are_real and isinstance(checker.last, Unknown):
                 yield f"the {check.KIND} of {name} cannot run: {checker.last.detail}"
+
+
+def failing_checks(server: ServerState, kind: str | None, reason: str | None) -> Iterator[str]:
+    """Yield the checks with `alpha` that keep a server down, if they have this kind and reason."""
+    for checker in server.checkers:
+        check, last = checker.config, checker.last
+        if not check.alpha or checker.up or not isinstance(last, Failed):
+            continue
+        if kind in (None, check.KIND) and reason in (None, last.reason.value):
+            why = ": ".join(filter(None, (last.reason.value, last.detail)))
+            yield f"{server.rs.endpoint} has never passed its {check.KIND} ({why})"
 
 
 def about_kind(

@@ -20,7 +20,7 @@ from keepalive_py.testing.events import (
 )
 from keepalive_py.testing.host import InProcessEnvironment
 from keepalive_py.testing.names import table_name
-from keepalive_py.testing.spellings import UnknownName, address_name, canonical, choose, unknown
+from keepalive_py.testing.spellings import UnknownName, address_name, canonical, choose, service_name, unknown
 from keepalive_py.vrrp.protocol.states import RouterState
 
 T = TypeVar("T")
@@ -183,7 +183,23 @@ class Expectations:
         if events := await self._poll(lambda: self._matching_events(criteria, since), bool, lasting):
             self._fail(f"there is an event with {criteria}:\n  {events[-1]}")
         await self._require_known(criteria)
-        doubts.warn(f"expect_no_event({kind!r}) shows little", self._doubts_about(criteria))
+        never_up = list(self._down_from_the_start(criteria))
+        if never_up and since is None and self.environment.backends is not None:
+            self._fail(f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}")
+        doubts.warn(f"expect_no_event({kind!r}) shows little", (*never_up, *self._doubts_about(criteria)))
+
+    def _down_from_the_start(self, criteria: Criteria) -> Iterator[str]:
+        """Yield the failures that have caused no such event, because their server started down."""
+        were_up = {(event.full_service, event.server) for event in self.events if event.kind == "server_up"}
+        for server in self._servers(criteria.service, criteria.server):
+            service = server.service
+            if service is None or (service_name(service.vs), str(server.rs.endpoint)) in were_up:
+                continue
+            is_empty = criteria.kind in doubts.SERVICE_FAILURES and not any(
+                each.alive for each in service.servers
+            )
+            if criteria.kind in doubts.SERVER_FAILURES or is_empty:
+                yield from doubts.failing_checks(server, criteria.check, criteria.reason)
 
     def _doubts_about(self, criteria: Criteria) -> Iterator[str]:
         servers, backends = self._servers(criteria.service, criteria.server), self.environment.backends

@@ -56,6 +56,7 @@ from keepalive_py.testing.confinement import Confinement, may_reach_url
 from keepalive_py.testing.dns import PlayedDns, SimulatedResolver
 from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
+from keepalive_py.testing.mock_scripts import MockScripts, ProbesWithMockScripts
 from keepalive_py.testing.names import Names
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.programs import Programs, SimulatedCheck, SimulatedLauncher, SimulatedRun
@@ -131,6 +132,12 @@ class SimulatedHost(Host):
         self.bfd: SimulatedBfd | None = None
         self.modules: SimulatedModules | None = None
         self.vrrp_process: SimulatedVrrpProcess | None = None
+        self._mock_scripts: MockScripts | None = None
+        if (backends := environment.backends) is not None:
+            self._mock_scripts = MockScripts(
+                backends, environment.programs, environment.sandbox, environment.checkout
+            )
+            backends.wants_mock = self._mock_scripts.is_wanted
 
     async def provide(self, config: Config) -> None:
         """Get what a configuration expects of its host."""
@@ -203,6 +210,8 @@ class SimulatedHost(Host):
         )
 
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
+        if self._mock_scripts is not None:
+            return ProbesWithMockScripts(engine, on_verdict, self._mock_scripts)
         if self.environment.verdicts is None:
             return super().create_probes(engine, on_verdict)
         return ScriptedProbes(engine, REGISTRY, on_verdict, self.environment.verdicts)

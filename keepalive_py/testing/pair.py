@@ -151,6 +151,7 @@ async def run_pair(
     start: bool = True,
     backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
     run_scripts: bool = False,
+    mock_scripts: bool | None = None,
     reach: Iterable[str | os.PathLike[str]] = (),
     servers: Iterable[DescribedServer] | None = None,
     values: Values | None = None,
@@ -175,8 +176,8 @@ async def run_pair(
             (directory / name).mkdir(exist_ok=True)
             environment = InProcessEnvironment(
                 directory / name, clock=clock, verdicts=Verdicts() if played is None else None,
-                backends=played, programs=Programs(runs_checks=run_scripts), sandbox=sandbox.renewed(),
-                records=Records(history, name), switch=switch, number=number,
+                backends=played, programs=Programs.chosen(run_scripts, mock_scripts),
+                sandbox=sandbox.renewed(), records=Records(history, name), switch=switch, number=number,
             )  # fmt: skip
             nodes[name] = create_daemon(
                 source, environment, _options_of(name, options), None, values, strict=strict

@@ -30,10 +30,12 @@ class Programs:
     """What the test has decided about them. All works until it says otherwise.
 
     `statuses`: the exit status by the name of a vrrp_script; None: it hangs. `runs_checks`: MISC_CHECK and
-    PYTHON_CHECK are real.
+    PYTHON_CHECK are real. `mocks_scripts`: MISC_CHECK follows its backend instead; None leaves that to
+    `MockScripts`.
     """
 
-    def __init__(self, *, runs_checks: bool = True) -> None:
+    def __init__(self, *, runs_checks: bool = True, mocks_scripts: bool | None = None) -> None:
+        self.mocks_scripts = mocks_scripts
         self.config = Config()
         self.statuses: dict[str, int | None] = {}
         self.dead_processes: set[str] = set()
@@ -41,6 +43,11 @@ class Programs:
         self.failed_modules: set[str] = set()
         self._runs_checks = runs_checks
         self._allowed: dict[int, Script] = {}
+
+    @classmethod
+    def chosen(cls, run_scripts: bool | None, mock_scripts: bool | None) -> Programs:
+        """Create it from the arguments of `run_daemon`."""
+        return cls(runs_checks=run_scripts is not False, mocks_scripts=False if run_scripts else mock_scripts)
 
     def allow(self, script: Script) -> bool:
         """Let the script of a check run, if checks do. An equal script of another keyword still does not."""

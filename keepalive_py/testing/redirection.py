@@ -10,7 +10,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
-from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers import REGISTRY, misc
 from keepalive_py.checkers import operations as op
 from keepalive_py.checkers.called.common import CalledCheck
 from keepalive_py.checkers.called.python import PythonCheck
@@ -51,11 +51,20 @@ class Redirection:
         self._is_inline = is_inline
 
     def registry(self) -> dict[str, Checker]:
-        return {
+        checkers = {
             kind: replace(checker, probe=partial(self._probe, checker), memory=lambda check: {})
             for kind, checker in REGISTRY.items()
             if checker.probe is not None
         }
+        # Equal scripts of two servers follow different backends, so they cannot share a run.
+        checkers["MISC_CHECK"] = replace(checkers["MISC_CHECK"], sharing_key=self._sharing_key_of_script)
+        return checkers
+
+    def _sharing_key_of_script(self, check: misc.MiscCheck) -> object:
+        servers = (rs for vs in self._programs.config.virtual_servers for rs in vs.real_servers)
+        if any(check in rs.checks and self._backends.wants_mock(rs, check) for rs in servers):
+            return None
+        return misc.sharing_key(check)
 
     def _probe(self, checker: Checker, check: CheckConfig, memories: dict[bool, tuple[Any, ...]]) -> Probe:
         """`memories` has the arguments of the checker, with and without conditions on the content."""

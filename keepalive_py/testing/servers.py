@@ -63,6 +63,8 @@ class Server:
         self.address = address
         self.kind = kind
         self.hits = 0
+        self.exit_status = 0  # of a mocked MISC_CHECK, while this server serves
+        self.script_runs = 0
         self.requests: list[bytes] = []
         self.behaviour = "refuse"
         self.delay = 0.0

@@ -1,0 +1,115 @@
+"""MISC_CHECK with a mock backend: the script does not run, and its result follows that backend."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+from functools import partial
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers import operations as op
+from keepalive_py.checkers.misc import MiscCheck, evaluate
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import RealServer
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.checker_state import CheckerState
+from keepalive_py.health.verdict import PASSED, Reason, Unknown
+from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.probing import Engine, Subscription
+from keepalive_py.probing.subscriptions import OnVerdict, Probes
+from keepalive_py.testing.backends import Backends
+from keepalive_py.testing.checkout import Checkout
+from keepalive_py.testing.programs import Programs
+from keepalive_py.testing.sandbox import Sandbox
+
+__all__ = ["MockScripts", "ProbesWithMockScripts"]
+
+
+class MockScripts:
+    """Decides which scripts are mocked, and plays them."""
+
+    def __init__(self, backends: Backends, programs: Programs, sandbox: Sandbox, checkout: Checkout) -> None:
+        self._backends = backends
+        self._programs = programs
+        self._sandbox = sandbox
+        self._checkout = checkout
+
+    def is_wanted(self, rs: RealServer, check: MiscCheck) -> bool:
+        """Unless the test has decided, mock only those scripts on whose real result it cannot rely."""
+        if self._programs.mocks_scripts is not None:
+            return self._programs.mocks_scripts
+        if not self._programs.runs_checks:
+            return not any(isinstance(each, NetworkCheckConfig) for each in rs.checks)
+        words = self._checkout.script(check.script).argv
+        as_host = rf"(?:[\s=@\[]|//|/tcp/){re.escape(str(rs.endpoint.address))}(?![\w.])"
+        return bool(re.search(as_host, " ".join(words))) and not any(map(self._is_own_file, words))
+
+    def _is_own_file(self, word: str) -> bool:
+        if not os.path.isabs(word):
+            return os.path.isfile(word)
+        return word.startswith(f"{self._checkout.directory}/") or self._sandbox.owns_path(word)
+
+    def is_mocked(self, rs: RealServer, check: MiscCheck) -> bool:
+        return self.is_wanted(rs, check) and self._backends.of_server(rs.endpoint) is not None
+
+    def probe(self, checker: CheckerState, check: MiscCheck, *_: object) -> op.Probe:
+        backend = self._backends.of_server(checker.server.rs.endpoint) if checker.server else None
+        if backend is None or self._sandbox.is_dead:
+            return PASSED
+        if self._programs.runs_checks and (lack := self._missing_file(check)):
+            return Unknown(Reason.LOCAL_ERROR, lack, ends_alpha=True)
+        server = backend.server
+        timeout = check.timeout or check.service_delay_loop
+        if server.behaviour in ("hang", "blackhole") or server.delay >= timeout:
+            yield from self._wait(timeout)
+            return evaluate(op.Exit(signal=signal.SIGTERM, timed_out=True), check.dynamic)
+        if server.delay:
+            yield from self._wait(server.delay)
+        server.script_runs += 1
+        is_served = server.behaviour in ("serve", "slow")
+        if server.behaviour == "flap":
+            is_served = server.script_runs % 2 == 1
+        return evaluate(op.Exit(status=server.exit_status if is_served else 1), check.dynamic)
+
+    def _missing_file(self, check: MiscCheck) -> str:
+        """Look for the program, and for a script in the checkout that it is to interpret."""
+        program, *arguments = self._checkout.script(check.script).argv
+        if not shutil.which(program):
+            return f"{program} is missing or not executable"
+        is_script = arguments and arguments[0].startswith(f"{self._checkout.directory}/")
+        if is_script and arguments[0].endswith((".sh", ".py", ".pl")) and not os.path.exists(arguments[0]):
+            return f"{arguments[0]} is missing"
+        return ""
+
+    def _wait(self, seconds: float) -> op.Probe:
+        """Let time pass in the way that the virtual clock knows: by a connection that gets no answer."""
+        silent = self._backends.blackhole
+        assert silent is not None
+        self._sandbox.allow_check(silent.address, silent.port)
+        with contextlib.suppress(op.ProbeFailed):
+            yield op.Connect(Endpoint(parse_address(silent.address), silent.port), seconds)
+        return PASSED
+
+
+class ProbesWithMockScripts(Probes):
+    """A MISC_CHECK does not know its server, so it gets the mock here, and not in `Redirection`."""
+
+    def __init__(self, engine: Engine, on_verdict: OnVerdict, mocks: MockScripts) -> None:
+        super().__init__(engine, REGISTRY, on_verdict)
+        self._mocks = mocks
+
+    def subscribe(self, checker: CheckerState, first_in: float) -> Subscription:
+        subscription = super().subscribe(checker, first_in)
+        check = checker.config
+        if (
+            isinstance(check, MiscCheck)
+            and checker.server
+            and self._mocks.is_mocked(checker.server.rs, check)
+        ):
+            job = subscription.job
+            assert job is not None
+            job.checker = replace(job.checker, probe=partial(self._mocks.probe, checker), child=False)
+        return subscription
