@@ -3,7 +3,7 @@
 A schema is YAML in the shape of the values. `key?` may be left out, `key??` also empty or false. `ANY` stands
 for each key, a list has the schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or
 a literal word. Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
-`AT_LEAST_ONE: a | b` requires one of these optional keys.
+`AT_LEAST_ONE?: a | b` requires one of these optional keys.
 
 The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
 another type, is only a warning. A reload refuses a new one.
@@ -25,7 +25,7 @@ __all__ = ["KeyPath", "WrongValue", "checked", "keys_of"]
 
 KeyPath = tuple[str | int, ...]
 
-AT_LEAST_ONE: Final = "AT_LEAST_ONE"
+AT_LEAST_ONE: Final = "AT_LEAST_ONE?"  # older releases take it for an optional key
 OWN_PREFIX: Final = "x-"  # of keys that are not checked
 BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 
