@@ -92,9 +92,8 @@ class FwmarkTable(NamedTable):
         keys = [key for key in before.keys() | desired.keys() if before.get(key) != desired.get(key)]
         protocols = {each.protocol for key in keys for each in desired.get(key, ())}.union(known or ())
         if desired:
-            old = Objects() if known is None else self._objects(known, before, keys)
-            creation = self.replacement() if known is None else []
-            self.transact([*creation, *self.codec.changes(old, self._objects(protocols, desired, keys))])
+            old = None if known is None else self._objects(known, before, keys)
+            self.apply(old, self._objects(protocols, desired, keys))
         elif known is not None:
             self.remove()
         self.marked, self._protocols = desired, protocols if desired else None

@@ -78,6 +78,11 @@ class NetlinkSocket:
     def close(self) -> None:
         self._socket.close()
 
+    @property
+    def send_buffer(self) -> int:
+        """The bytes that one datagram can have, apart from a few for the kernel."""
+        return self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
+
     def set_membership(self, group: int, is_member: bool) -> None:
         option = NETLINK_ADD_MEMBERSHIP if is_member else NETLINK_DROP_MEMBERSHIP
         self._socket.setsockopt(SOL_NETLINK, option, group)

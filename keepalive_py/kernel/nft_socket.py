@@ -12,17 +12,20 @@ import re
 import socket
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs import nftables as wire
+from keepalive_py.kernel.codecs.nft_steps import Step, batches, bytes_of
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, ReceiveOverflow
 from keepalive_py.kernel.raw_tcp import attach
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
 MAX_RESTARTS = 50  # of a transaction that others keep overtaking
+FRAME_BYTES = 128  # of a datagram, for the kernel and for the messages around a transaction
+PART_BYTES = 1 << 18  # of a transaction that is a part of a large change; other programs wait for each
 MODULE = "/sys/module/nf_tables"
 
 
@@ -129,6 +132,16 @@ class NfTables:
         if failed:
             raise self._kernel_error("change the nf_tables table", failed)
         self.transactions += commit
+
+    @property
+    def max_transaction(self) -> int:
+        """The bytes that one transaction can have: 8 MB, or in a container what net.core.wmem_max allows."""
+        return self._socket.send_buffer - FRAME_BYTES
+
+    def transact_in_parts(self, steps: Iterable[Step]) -> None:
+        """Apply any number of steps, each of them completely or not at all. Raises KernelError."""
+        for batch in batches(steps, bytes_of, min(PART_BYTES, self.max_transaction)):
+            self.transact([message for step in batch for message in step])
 
     def _send(self, messages: Sequence[bytes], generation: int, *, commit: bool) -> int:
         """Return the first errno."""

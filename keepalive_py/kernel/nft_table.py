@@ -13,6 +13,7 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_objects import Elements, Objects, Ranges, TableCodec
+from keepalive_py.kernel.codecs.nft_steps import bytes_of, steps
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
 from keepalive_py.kernel.nft_socket import ChangeCount, NfTables, RulesUnsupported
 from keepalive_py.kernel_resources import PRIVATE, Hook
@@ -138,6 +139,17 @@ class NamedTable(NfTables):
         if is_replacing and commit:
             self._handle = self.read_handle() or -1
 
+    def apply(self, old: Objects | None, new: Objects) -> None:
+        """Change `old` objects into `new` ones; with None, replace the table. This is one transaction if the
+        socket takes it. Otherwise see `nft_steps`: after an error, read what the table has."""
+        creation = self.replacement() if old is None else []
+        old = old or Objects()
+        messages = [*creation, *self.codec.changes(old, new)]
+        if bytes_of(messages) <= self.max_transaction:
+            self.transact(messages)
+        else:
+            self.transact_in_parts(itertools.chain([creation], steps(self.codec, old, new)))
+
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the
         sets that packets fill keep theirs. Without `adopts`, a table that was there before us is replaced."""
@@ -162,7 +174,7 @@ class NamedTable(NfTables):
         if replace(present, elements={}) != replace(wanted, elements={}):
             return False
         try:
-            self.transact(list(self.codec.changes(present, wanted)))
+            self.apply(present, wanted)
         except (KernelError, OSError):
             return False  # another program has just changed it, or `repair` meets the error too
         self._wanted = wanted
@@ -176,17 +188,14 @@ class NamedTable(NfTables):
             raise self._unsupported[1].with_traceback(None)
         if not wanted.chains or (changes := self.foreign_changes()) == self._compared:
             return False
-        old, messages = self.reusable(self.listing(), wanted), []
-        if old is None:
-            old, messages = Objects(), self.replacement()
-        messages += self.codec.changes(old, wanted)
+        before = self.transactions
         try:
-            self.transact(messages)
+            self.apply(self.reusable(self.listing(), wanted), wanted)
         except RulesUnsupported as error:
             self._unsupported = wanted, error
             raise
         self._compared = changes
-        return bool(messages)
+        return self.transactions > before
 
     def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
         """Return what the table has, or None if it must be replaced."""
@@ -261,6 +270,9 @@ class NamedTable(NfTables):
         suffixes = (PRIVATE, "") if self.codec.suffix else ("", PRIVATE)
         dumps = (self._dump(self.codec.dump(nft.GET_ELEMENT, name + suffix)) for suffix in suffixes)
         return itertools.chain.from_iterable(map(objects.split_elements, next(filter(None, dumps), ())))
+
+    def keys(self, name: str) -> set[bytes]:
+        return {key for key, _ in self._split(name)}
 
     def elements(self, name: str) -> Elements:
         return {key: objects.decode_content(rest) for key, rest in self._split(name)}

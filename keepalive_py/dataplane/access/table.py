@@ -7,22 +7,18 @@ The other is owned, so that `flush ruleset` spares it.
 from __future__ import annotations
 
 import contextlib
-import errno
 from collections import Counter
 from collections.abc import Callable, Container
-from itertools import islice
-from typing import Final
 
 from keepalive_py.dataplane.access.rules import CLIENT_SETS, GUARDED, REFUSED, closed
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
+from keepalive_py.kernel.codecs.nft_steps import bytes_of, singly
 from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE, SERVICES_TABLE
 from keepalive_py.plan.table import ServiceKey
-
-MESSAGES: Final = 16  # of one transaction, which has to fit net.core.wmem_max in a container
 
 
 class AccessTables:
@@ -108,7 +104,7 @@ class _Table(NamedTable):
         self._filled: set[str] = set()  # an earlier process may have ended while it filled a set
 
     def write(self, wanted: Objects) -> None:
-        """Fill the new sets of clients, then change all else in one transaction."""
+        """Fill the new sets of clients, then change all else."""
         found = self.listing(without_elements=CLIENT_SETS)
         if not found.can_become(wanted) or found.is_loaded:
             self._replace(wanted)
@@ -119,25 +115,22 @@ class _Table(NamedTable):
         for name in [name for name in wanted.sets if name.startswith(CLIENT_SETS)]:
             part = Objects(sets={name: wanted.sets[name]}, elements={name: rest.elements.pop(name)})
             if name not in self._filled:
-                messages = self.codec.changes(Objects(), part)
-                while some := list(islice(messages, MESSAGES)):
-                    self.transact(some)
+                self.transact_in_parts(singly(self.codec.changes(Objects(), part)))
                 self._filled.add(name)
             old.sets[name] = wanted.sets[name]
         for name, digests in found.chains.items():
             chain = wanted.chains.get(name, Chain(()))
             old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
         old.elements = found.sets
-        self.transact(list(self.codec.changes(old, rest)))
+        self.apply(old, rest)
         self.written = self._handle
 
     def _replace(self, wanted: Objects) -> None:
         """If the lists do not fit into one transaction, their services are closed until they are filled."""
         self._filled = set()
-        try:
-            self.transact([*self.replacement(), *self.codec.changes(Objects(), wanted)])
+        whole = [*self.replacement(), *self.codec.changes(Objects(), wanted)]
+        if bytes_of(whole) <= self.max_transaction:
+            self.transact(whole)
             self._filled = set(wanted.sets)
-        except OSError as error:
-            if error.errno != errno.EMSGSIZE:
-                raise
-            self.transact([*self.replacement(), *self.codec.changes(Objects(), closed(wanted))])
+        else:
+            self.apply(None, closed(wanted))

@@ -109,18 +109,15 @@ class SnatTable(NamedTable):
         if not after.services:
             self.remove()
             return Contents()
-        self._write(old, new)
+        self.apply(old if old.chains else None, new)
         return after
 
     async def check(self, pools: Mapping[Family, tuple[Address, ...]]) -> None:
         """Have the kernel check a table with these pools, without creating it."""
         if not (await self.read()).kinds:
             desired = {ServiceKey(family, fwmark=1): pool for family, pool in pools.items()}
-            self._write(*changed(Contents(), desired)[1:], commit=False)
-
-    def _write(self, old: Objects, new: Objects, *, commit: bool = True) -> None:
-        creation = [] if old.chains else self.replacement()
-        self.transact([*creation, *self.codec.changes(old, new)], commit=commit)
+            _, old, new = changed(Contents(), desired)
+            self.transact([*self.replacement(), *self.codec.changes(old, new)], commit=False)
 
 
 def changed(

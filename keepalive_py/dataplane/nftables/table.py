@@ -21,6 +21,7 @@ from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
 from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Elements, Objects
+from keepalive_py.kernel.codecs.nft_steps import batches
 from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
@@ -29,7 +30,7 @@ from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 
 FEATURE: Final = "NAT by nftables"
 MAX_ATTEMPTS: Final = 3  # at what packets or the kernel change at the same time
-MAX_TRANSACTION_ELEMENTS: Final = 30_000
+SLOT_BYTES: Final = 280  # of a transaction for each slot of a service, with a share of its rules
 MAX_CLIENT_MESSAGES: Final = 4  # of one transaction
 NOTHING: Final = Objects()
 
@@ -116,19 +117,21 @@ class ServiceTable(NamedTable):
 
     def _change(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> dict[ServiceKey, KernelError]:
         errors: dict[ServiceKey, KernelError] = {}
-        batch: list[Change] = []
-        elements = 0
+        for batch in batches(self._place(entries), self._estimate_bytes, self.max_transaction):
+            errors |= self._commit(batch)
+        return errors
+
+    def _place(self, entries: Mapping[ServiceKey, ServiceEntry | None]) -> Iterator[Change]:
         for key, entry in entries.items():
-            old, new = self.contents.services.get(key), None
+            old = self.contents.services.get(key)
             if entry is not None:
-                new = services.place(entry, *(old[1:3] if old else (next(self._free_numbers), 0)))
-            if either := new or old:
-                batch.append((key, new))
-                elements += either.slots
-            if elements >= MAX_TRANSACTION_ELEMENTS:
-                errors |= self._commit(batch)
-                batch, elements = [], 0
-        return errors | self._commit(batch) if batch else errors
+                yield key, services.place(entry, *(old[1:3] if old else (next(self._free_numbers), 0)))
+            elif old:
+                yield key, None
+
+    def _estimate_bytes(self, change: Change) -> int:
+        key, new = change
+        return SLOT_BYTES * (new or self.contents.services[key]).slots
 
     def _commit(self, batch: list[Change]) -> dict[ServiceKey, KernelError]:
         """Apply the changes. A batch that is refused is halved, so that the error stays with its service."""

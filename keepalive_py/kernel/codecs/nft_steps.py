@@ -1,0 +1,93 @@
+"""Splits a change of an nf_tables table that is too large for one transaction. Pure.
+
+A step is a list of messages that the kernel must apply together. Packets pass between two transactions, so
+the steps first build what is new, then lead the packets there, and remove what is old last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, SET_ANONYMOUS, Chain, Objects, TableCodec
+
+T = TypeVar("T")
+Step = Sequence[bytes]
+
+
+def batches(items: Iterable[T], size_of: Callable[[T], int], bound: int) -> Iterator[list[T]]:
+    """Group the items in their order. Only a batch with a single item can be larger than `bound`."""
+    batch: list[T] = []
+    total = 0
+    for item in items:
+        size = size_of(item)
+        if batch and total + size > bound:
+            yield batch
+            batch, total = [], 0
+        batch.append(item)
+        total += size
+    if batch:
+        yield batch
+
+
+def bytes_of(step: Step) -> int:
+    return sum(map(len, step))
+
+
+def singly(messages: Iterable[bytes]) -> Iterator[Step]:
+    """Make a step of each message."""
+    return ([message] for message in messages)
+
+
+def steps(codec: TableCodec, old: Objects, new: Objects) -> Iterator[Step]:
+    """Yield steps with the effect of `codec.changes`. An anonymous set must have the name of its chain."""
+    named = {name: declared for name, declared in new.sets.items() if not declared.flags & SET_ANONYMOUS}
+    anonymous = new.sets.keys() - named.keys()
+    added = [name for name in new.chains if name not in old.chains]
+    before = Objects(old.chains, old.sets, timeouts=old.timeouts, flowtables=old.flowtables)
+    both = Objects(
+        old.chains | {name: Chain((), new.chains[name].hook) for name in added},
+        old.sets | named,
+        timeouts=old.timeouts | new.timeouts,
+        flowtables=new.flowtables,
+    )
+    yield from singly(codec.changes(before, both))
+
+    def write_chain(name: str) -> Step:
+        written = Objects({name: new.chains[name]})
+        if name in anonymous:
+            written.sets[name] = new.sets[name]
+            written.elements[name] = new.elements[name]
+        return list(codec.changes(Objects({name: both.chains[name]}), written))
+
+    unreached = dict.fromkeys(name for name in added if new.chains[name].hook is None)
+    yield from map(write_chain, unreached)
+    new_sets = named.keys() - old.sets.keys()
+    for name in new_sets:
+        yield from _change_elements(codec, name, old, new)
+    for name, chain in new.chains.items():
+        if name not in unreached and chain != both.chains[name]:
+            yield write_chain(name)
+    for name in {*old.elements, *new.elements, *old.ranges, *new.ranges} - new_sets - anonymous:
+        yield from _change_elements(codec, name, old, new)
+
+    obsolete = Objects(
+        {name: chain for name, chain in old.chains.items() if name not in new.chains},
+        {name: declared for name, declared in old.sets.items() if name not in new.sets},
+        timeouts={name: times for name, times in old.timeouts.items() if name not in new.timeouts},
+    )
+    yield from singly(codec.changes(obsolete, Objects()))
+
+
+def _change_elements(codec: TableCodec, name: str, old: Objects, new: Objects) -> Iterator[Step]:
+    """A key that gets another value is deleted and added in one step, so that no packet misses it."""
+    before = old.elements.get(name, {})
+    after = new.elements.get(name, {})
+    yield from singly(codec.delete_elements(name, [key for key in before if key not in after]))
+    changed = [key for key, content in after.items() if before.get(key) != content]
+    for start in range(0, len(changed), MAX_ELEMENTS):
+        part = {key: after[key] for key in changed[start : start + MAX_ELEMENTS]}
+        yield [*codec.delete_elements(name, part.keys() & before.keys()), *codec.add_elements(name, part)]
+    old_ranges = Objects(ranges={name: old.ranges.get(name, {})})
+    new_ranges = Objects(ranges={name: new.ranges.get(name, {})})
+    yield from singly(codec.changes(old_ranges, new_ranges))
