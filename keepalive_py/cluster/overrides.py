@@ -1,8 +1,8 @@
 """Overrides that apply on all nodes: `keepalive-ctl drain SERVER` on one of them.
 
 The key is `overrides/SERVER` or `overrides/SERVER@SERVICE`, as `keepalive-ctl overrides --json` names them.
-The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `reason`, `created_at` and
-`expires_at` (Unix time).
+The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `by_team`, `reason`,
+`created_at` and `expires_at` (Unix time).
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class ClusterOverrides:
         if is_complete:
             known = set(map(key_of, items))
             deleted.setdefault(UNKNOWN_AUTHOR, []).extend(key for key in present if key not in known)
-        changed = [override for key, override in wanted.items() if present.get(key) != override]
+        changed = [override for key, override in wanted.items() if _replaces(override, present.get(key))]
         if changed:
             await self._table.put(*changed)
         for author, keys in deleted.items():
@@ -82,6 +82,13 @@ class ClusterOverrides:
         """Raises EtcdError."""
         for key in keys:
             await _set(ledger, key, Change(None, round(time.time(), 3), by))
+
+
+def _replaces(shared: Override, present: Override | None) -> bool:
+    """The node that has accepted a team's override does not know what an operator has set on this one."""
+    if present is not None and not present.cluster and shared.by_team:
+        return not present.is_locked_for_team(shared.by)
+    return present != shared
 
 
 async def _set(ledger: Ledger, key: Key, change: Change) -> None:

@@ -9,8 +9,9 @@
 Overrides do not change health: checks continue, the quorum counts the server as before, and it causes
 no notifications. An override never adds a server to the pool that is down.
 
-An override is for one virtual server or all of them, and for one port or every port. The most specific
-one applies: virtual server and port, virtual server, port, address alone.
+An override is for one virtual server or all of them, and for one port or every port. Of several, the
+strictest applies: DISABLE, DRAIN, weight 0, another weight. Among equals it is the most specific: virtual
+server and port, virtual server, port, address alone.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot for
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Override:
     """`service` is a virtual server's name, "" for all; `server` an address or ADDRESS:PORT. Times are
-    seconds since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster."""
+    seconds since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster.
+    `by_team`: a token that is limited to some services has set it."""
 
     action: Action
     server: str
@@ -52,10 +54,22 @@ class Override:
     created_at: float = 0.0
     expires_at: float = 0.0
     cluster: bool = False
+    by_team: bool = False
 
     @property
     def key(self) -> Key:
         return self.service, self.server
+
+    @property
+    def strictness(self) -> int:
+        """It is above 0 if the override takes its server out."""
+        if self.action is Action.WEIGHT:
+            return 0 if self.weight else 1
+        return 2 if self.action is Action.DRAIN else 3
+
+    def is_locked_for_team(self, token: str) -> bool:
+        """Tell whether an operator has taken the server out. Earlier releases stored only the name."""
+        return bool(self.strictness) and not self.by_team and self.by != token
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
@@ -90,6 +104,7 @@ def from_json(value: Any) -> Override | None:
             created_at=_time(value.get("created_at", 0)),
             expires_at=_time(value.get("expires_at", 0)),
             cluster=value.get("cluster") is True,
+            by_team=value.get("by_team") is True,
         )
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
@@ -113,15 +128,16 @@ class Overrides:
         self.by_key[override.key] = override
 
     def of(self, vs: VirtualServer, endpoint: Endpoint) -> Override | None:
-        """Return the most specific override for the server."""
+        """Return the override that applies to the server."""
         if not self.by_key:
             return None
         name, with_port, alone = vs_name(vs), str(endpoint), str(endpoint.address)
+        applying = None
         for key in ((name, with_port), (name, alone), ("", with_port), ("", alone)):
             override = self.by_key.get(key)
-            if override is not None:
-                return override
-        return None
+            if override is not None and (applying is None or override.strictness > applying.strictness):
+                applying = override
+        return applying
 
     def in_grace(self, at: float) -> list[Override]:
         """Return the drains that have not ended their flows of UDP yet."""

@@ -34,8 +34,8 @@ async def count_remaining(
     counters: Mapping[ServiceKey, ServiceCounters],
     services: Iterable[ServiceState] | None = None,
 ) -> list[Remaining]:
-    """Count for each override the connections of all servers that it names, also of those for which a more
-    specific one is in force. With `services`, only their servers count."""
+    """Count for each override the connections of all servers that it names, also of those for which
+    another one is in force. With `services`, only their servers count."""
     results, time_slice = [Remaining(0)] * len(overrides), TimeSlice()
     positions = {override.key: position for position, override in enumerate(overrides)}
     for service in balancer.services if services is None else services:

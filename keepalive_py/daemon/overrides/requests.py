@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.cluster.membership import Membership
@@ -84,6 +84,7 @@ class OverrideRequests:
                 created_at=round(now, 3),
                 expires_at=round(now + seconds, 3) if seconds else 0.0,
                 cluster=self._membership is not None and not request["local"],
+                by_team=self._names is not None,
             )
             for service, server in self._find_keys(str(request["service"]), str(request["server"]))
         ]
@@ -92,7 +93,8 @@ class OverrideRequests:
                 raise bad_request("bad-value", reason)
         if self._names is not None:
             self._refuse_shared(override.key for override in overrides)
-            self._refuse_to_outrank(overrides)
+            self._refuse_locked((self._store.overrides.by_key.get(new.key) for new in overrides), by)
+        prevailing = self._find_prevailing(overrides, by)
         if not request["force"]:
             self._refuse_to_empty(overrides)
             self._refuse_broken_promises(overrides)
@@ -103,6 +105,7 @@ class OverrideRequests:
             persisted = await self._store.put(*overrides)
         return {
             "overrides": [override.as_json() for override in overrides],
+            "prevailing": [override.as_json() for override in prevailing],
             "persisted": persisted,
             "applied": await self._wait_applied(),
         }
@@ -111,6 +114,10 @@ class OverrideRequests:
         keys = self._find_existing(str(request["service"]), str(request["server"]))
         if self._names is not None:
             self._refuse_shared(keys)
+            found = [self._store.overrides.by_key[key] for key in keys]
+            keys = [override.key for override in found if not override.is_locked_for_team(by)]
+            if not keys:
+                self._refuse_locked(found, by)
         shared = [key for key in keys if self._store.overrides.by_key[key].cluster]
         deleted = []
         if self._membership is not None and shared and not request["local"]:
@@ -122,8 +129,10 @@ class OverrideRequests:
             own = self._spellings(Selector())
             servers = [server for service, server in known if self._names is None or service in own]
             raise not_found("override of", str(request["server"]), servers)
+        prevailing = dict.fromkeys(self._applying(self._store.overrides, deleted))
         return {
             "deleted": [override.as_json() for override in deleted],
+            "prevailing": [override.as_json() for override in prevailing],
             "applied": await self._wait_applied(),
             "persisted": not self._store.unsaved,
         }
@@ -240,18 +249,39 @@ class OverrideRequests:
             if service in foreign:
                 raise out_of_scope(f"{service} also stands for a virtual server that is not this token's")
 
-    def _refuse_to_outrank(self, new: Iterable[Override]) -> None:
-        """Raise ApiError if a weight would bring back a server that is taken out of all virtual servers: the
-        more specific override would win."""
-        taken_out = [
-            override
-            for override in self._store.overrides.by_key.values()
-            if not override.service and not permitted_weight(override, 1)
-        ]
-        for override in (override for override in new if override.weight):
-            for general in taken_out:
-                if _is_same(general.server, override.server) or _is_same(override.server, general.server):
-                    raise out_of_scope(f"{general.by} has taken {general.server} out of all virtual servers")
+    def _refuse_locked(self, present: Iterable[Override | None], by: str) -> None:
+        """Raise ApiError if this is a team's request, and an operator has taken a server out by these."""
+        for override in filter(None, present) if self._names is not None else ():
+            if override.is_locked_for_team(by):
+                where = override.service or "all virtual servers"
+                raise out_of_scope(f"{override.by} has taken {override.server} out of {where}")
+
+    def _find_prevailing(self, new: Sequence[Override], by: str) -> list[Override]:
+        """Return the overrides that would hold against the new ones. Raise ApiError if they do everywhere."""
+        if new[0].strictness:  # all have the same action and weight, and nothing brings their servers back
+            return []
+        after = Overrides()
+        after.by_key = {**self._store.overrides.by_key, **{override.key: override for override in new}}
+        applying = dict.fromkeys(self._applying(after, new))
+        prevailing = [override for override in applying if permitted_weight(override, 0) != new[0].weight]
+        if prevailing and len(prevailing) == len(applying):
+            self._refuse_locked(prevailing, by)
+            others = [f"{other.wants()} for {other.whom()} by {other.by}" for other in prevailing]
+            text = f"this weight would have no effect, because another override prevails: {_some_of(others)}"
+            raise ApiError(409, "no-effect", text, "end that override first, with `keepalive-ctl undrain`")
+        return prevailing
+
+    def _applying(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
+        """Yield those of `overrides` that apply to the servers which the `named` ones are for."""
+        for override in named if overrides.by_key else ():
+            name = parse_name(override.server)
+            for service in self._services:
+                if override.service and override.service != vs_name(service.vs):
+                    continue
+                for endpoint in (server.rs.endpoint for server in service.servers):
+                    is_named = endpoint.address == name.address and name.port in (None, endpoint.port)
+                    if is_named and (applying := overrides.of(service.vs, endpoint)):
+                        yield applying
 
     def _refuse_to_empty(self, new: Iterable[Override]) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""

@@ -91,6 +91,15 @@ async def test_a_complete_update_removes_what_is_gone_and_keeps_local_overrides(
     assert table.deletions == [("a", "the cluster")]
 
 
+async def test_a_team_does_not_replace_what_an_operator_has_set_on_this_node() -> None:
+    local = drain("a", cluster=False)
+    table = Table(local)
+    of_team = Override(action=local.action, server="a", by="shop", by_team=True, cluster=True)
+    await ClusterOverrides(table).update(items(of_team), is_complete=False)
+    await ClusterOverrides(table).update({}, is_complete=True)
+    assert list(table.overrides.by_key.values()) == [local]
+
+
 async def test_a_deletion_has_an_author() -> None:
     table = Table(drain("a"), drain("b", cluster=False))
     changes = {"a": Item(json.dumps({"deleted_by": "anna"}), 2), "b": Item(None, 3)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import socket
 from pathlib import Path
@@ -206,16 +207,36 @@ async def test_a_team_sees_an_override_for_all_services_and_cannot_undo_it(rig, 
     assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 0
 
 
-async def test_a_drain_for_all_names_the_service_in_which_a_team_has_set_a_weight(rig, remote):
-    await remote.ask(SHOP, "POST /v1/overrides", action="weight", weight=5, server=SHARED)
-    await remote.ask(ADMIN, "POST /v1/overrides", action="drain", server=SHARED)
+@pytest.mark.parametrize("scope", [{}, {"service": "shop"}], ids=["all", "shop"])
+@pytest.mark.parametrize("server", [SHARED, f"{SHARED}:80"])
+async def test_a_server_that_an_operator_has_taken_out_stays_out(rig, remote, scope, server):
+    ways_out = [{"action": "disable"}, {"action": "drain"}, {"action": "weight", "weight": 0}]
+    bodies = [*ways_out, {"action": "weight", "weight": 5}]
+    for way_out in ways_out:
+        await remote.ask(SHOP, "POST /v1/overrides", action="weight", weight=5, server=f"{SHARED}:80")
+        assert (await remote.ask(ADMIN, "POST /v1/overrides", server=server, **scope, **way_out))[0] == 200
+        for spelling in (SHARED, f"{SHARED}:80"):
+            for body in bodies:
+                status, _ = await remote.ask(SHOP, "POST /v1/overrides", server=spelling, force=True, **body)
+                assert status == 403 or not body.get("weight")
+                assert not (await rig.table())["TCP 10.0.0.1:80"].get(f"{SHARED}:80")
+                await remote.ask(SHOP, "DELETE /v1/overrides", server=spelling)
+                assert not (await rig.table())["TCP 10.0.0.1:80"].get(f"{SHARED}:80")
+        assert (await remote.ask(ADMIN, "DELETE /v1/overrides", server=server, **scope))[0] == 200
+        assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 1
 
-    listed = (await remote.get(ADMIN, "/v1/overrides"))["overrides"]
-    (drain,) = (override for override in listed if override["by"] == "admin")
-    assert drain["remaining"] is None
-    assert "still gets new connections of TCP 10.0.0.1:80" in drain["obstacle"]
-    assert (await remote.ask(ADMIN, "DELETE /v1/overrides", server=SHARED, service="shop"))[0] == 200
-    assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 0
+
+async def test_an_answer_names_the_override_that_prevails(remote):
+    await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED)
+    weight = {"action": "weight", "weight": 5, "server": f"{SHARED}:80"}
+
+    status, text = await remote.ask(SHOP, "POST /v1/overrides", **weight)
+    assert (status, json.loads(text)["error"]["code"]) == (409, "no-effect")
+    for route, body in (("POST /v1/overrides", weight), ("DELETE /v1/overrides", {"server": SHARED})):
+        _, text = await remote.ask(ADMIN, route, **body)
+        assert [(other["action"], other["by"]) for other in json.loads(text)["prevailing"]] == [
+            ("drain", "shop")
+        ]
 
 
 async def test_an_override_stays_with_its_service_when_the_name_changes(rig, remote):

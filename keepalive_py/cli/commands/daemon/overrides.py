@@ -182,10 +182,16 @@ def result_lines(reply: Row) -> Iterator[str]:
         left = seconds_left(override)
         ending = "until it is removed" if left is None else f"for {format_duration(left)}"
         yield f"{override_target(override)}{everywhere}: {override_action(override)}, {ending}"
+    yield from prevailing_lines(reply)
     if not reply.get("persisted", True):
         yield "not saved, it ends with a restart: --state-directory is missing or not writable, see the log"
     if not reply.get("applied", True):
         yield "not applied to IPVS yet, see the log of the daemon"
+
+
+def prevailing_lines(reply: Row) -> Iterator[str]:
+    for other in reply.get("prevailing", ()):
+        yield f"but this still holds: {override_target(other)}: {override_action(other)}, by {other['by']}"
 
 
 def reach_lines(reply: Row, command: str, args: argparse.Namespace) -> Iterator[str]:
@@ -276,6 +282,8 @@ def delete(client: Client, args: argparse.Namespace) -> int:
         return 0
     for override in reply["deleted"]:
         print(f"{override_target(override)}: no longer {override_action(override)}")
+    for line in prevailing_lines(reply):
+        print(line)
     if not reply.get("persisted", True):
         print("not saved, a restart restores the override: the state directory is not writable, see the log")
     is_drain = all(override.get("action") == "drain" for override in reply["deleted"])
