@@ -126,12 +126,16 @@ class Engine:
 
     # Subscriptions.
 
-    def add(self, check: CheckConfig, report: Report, *, first_in: float) -> Subscription:
-        """Run `check`, for the first time in `first_in` seconds. Raises KeyError for an unknown kind."""
+    def add(self, check: CheckConfig, report: Report, *, first_in: float, owner: str = "") -> Subscription:
+        """Run `check`, for the first time in `first_in` seconds. Raises KeyError for an unknown kind.
+
+        `owner` is the service among whose children the check counts."""
         checker = self._registry[check.KIND]
         if checker.probe is None:
             raise ValueError(f"{check.KIND} has no probe")
         job = self._find_job(checker, check)
+        if not job.subscriptions:
+            job.owner = owner
         subscription = Subscription(job, check, report, self.clock() + first_in)
         job.subscriptions.append(subscription)
         self._subscriptions.add(subscription)
@@ -211,7 +215,8 @@ class Engine:
                 self.statistics.aborted += 1
                 self.statistics.in_flight -= 1
                 self.reactor.timed_runs -= 1
-                self.statistics.children -= job.checker.child
+                if job.checker.child:
+                    self._queue.count_child(job, -1)
                 job.probe_run.abort()
         job.schedule()
 
@@ -266,7 +271,7 @@ class Engine:
                 budget -= CHILD_COST if job is not None and job.checker.child else 1
 
     def on_due(self, job: Job, now: float) -> None:
-        if self._queue.is_at_limit(job.checker):
+        if self._queue.is_at_limit(job):
             self._queue.put(job)
         else:
             self._start(job, now)
@@ -275,7 +280,8 @@ class Engine:
         statistics = self.statistics
         statistics.started += 1
         statistics.in_flight += 1
-        statistics.children += job.checker.child
+        if job.checker.child:
+            self._queue.count_child(job, 1)
         late = now - job.due
         statistics.late.add(late if late > 0.0 else 0.0)
         self.reactor.timed_runs += 1
@@ -297,7 +303,8 @@ class Engine:
         is_child = job.checker.child
         job.running = job.is_retry = False
         statistics.in_flight -= 1
-        statistics.children -= is_child
+        if is_child:
+            self._queue.count_child(job, -1)
         self.reactor.timed_runs -= 1
         if type(verdict) is Failed and self._is_due_to_pause(verdict, started):
             if job.repetitions < MAX_REPETITIONS:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import resource
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -35,6 +35,7 @@ TICK_TOLERANCE: Final = TICK / 2
 # A subscription accepts a shared verdict that is early by this part of its interval.
 EARLY_FRACTION: Final = 0.1
 EARLY_SUCCESS_FRACTION: Final = 0.5
+MAX_CHILDREN_FACTOR: Final = 4  # all services together have at most so many times `Limits.children`
 MIN_OVERDUE: Final = 1.0  # s
 
 # (verdict, started, ended) -> seconds until the next run.
@@ -91,7 +92,7 @@ class Job:
     """A probe that is repeated for its subscriptions. The wheel holds it until it is due.
 
     `key`: the hash of the checker's `sharing_key`; None: not shared. `is_retry`: the next run
-    can confirm a failure, so it goes before routine checks.
+    can confirm a failure, so it goes before routine checks. `owner`: the service for which its child counts.
     """
 
     __slots__ = (
@@ -103,6 +104,7 @@ class Job:
         "key",
         "max_duration",
         "memory",
+        "owner",
         "path",
         "probe_run",
         "queued",
@@ -119,6 +121,7 @@ class Job:
         self.checker = checker
         self.config = config
         self.key = key
+        self.owner = ""
         self.path = config.service_path if isinstance(config, NetworkCheckConfig) else None
         self.memory: Any = None
         self.max_duration = NO_DEADLINE if checker.at_most is None else checker.at_most(config)
@@ -182,8 +185,8 @@ class Job:
 @dataclass(frozen=True, slots=True)
 class Limits:
     """`probes`: sockets at a time; `descriptors_kept_free`: for the rest of the process, out of
-    RLIMIT_NOFILE; `children`: processes at a time. Jobs beyond the limits wait in the order of their due
-    times, behind retries."""
+    RLIMIT_NOFILE; `children`: processes of one service at a time. Jobs beyond the limits wait in the order
+    of their due times, behind retries."""
 
     probes: int = 50_000
     descriptors_kept_free: int = 256
@@ -199,28 +202,45 @@ class Limits:
 
 
 class StartQueue:
-    """Due jobs that the limits keep from starting. `has_jobs` is cheap, and True too long at times."""
+    """Due jobs that the limits keep from starting. `has_jobs` is cheap, and True too long at times.
+
+    Each service has a queue of its own for children, and they take turns. They share twice `Limits.children`,
+    and a service may have only as many as remain free. So one whose scripts hang leaves room for the others.
+    """
 
     def __init__(self, limits: Limits, statistics: Statistics) -> None:
         self._max_sockets = limits.sockets()
         self._max_children = limits.children
         self._statistics = statistics
-        self._queues: tuple[deque[Job], deque[Job]] = (deque(), deque())  # with a socket, with a child
+        self._with_socket: deque[Job] = deque()
+        self._with_child: dict[str, deque[Job]] = {}  # by owner
+        self._children = Counter[str]()  # that run, by owner
         self.has_jobs = False
 
-    def is_at_limit(self, checker: Checker) -> bool:
-        if checker.child:
-            return self._statistics.children >= self._max_children
-        return self._statistics.in_flight - self._statistics.children >= self._max_sockets
+    def count_child(self, job: Job, change: int) -> None:
+        """Note that the child of a job has started (1) or ended (-1)."""
+        self._statistics.children += change
+        self._children[job.owner] += change
+        if not self._children[job.owner]:
+            del self._children[job.owner]
+
+    def is_at_limit(self, job: Job) -> bool:
+        children = self._statistics.children
+        if not job.checker.child:
+            return self._statistics.in_flight - children >= self._max_sockets
+        if own := self._children[job.owner]:
+            return own >= 2 * self._max_children - children
+        return children >= MAX_CHILDREN_FACTOR * self._max_children
 
     def put(self, job: Job) -> None:
         job.queued = self.has_jobs = True
-        queue = self._queues[job.checker.child]
+        queue = self._with_child.setdefault(job.owner, deque()) if job.checker.child else self._with_socket
         (queue.appendleft if job.is_retry else queue.append)(job)
 
     def first_due(self) -> float:
         """Return the time at which the jobs at the head of the queues were due, or infinity."""
-        return min((queue[0].due for queue in self._queues if queue and queue[0].queued), default=NO_DEADLINE)
+        queues = (self._with_socket, *self._with_child.values())
+        return min((queue[0].due for queue in queues if queue and queue[0].queued), default=NO_DEADLINE)
 
     def pop(self) -> Job | None:
         """Remove and return the next job that can start now."""
@@ -229,16 +249,19 @@ class StartQueue:
             return None
         job = queue.popleft()
         job.queued = False
+        if queue is not self._with_socket:
+            self._with_child[job.owner] = self._with_child.pop(job.owner)  # the others come first next time
         return job
 
     def can_start(self) -> bool:
         return self.has_jobs and self._startable_queue() is not None
 
     def _startable_queue(self) -> deque[Job] | None:
-        for queue in self._queues:
+        for queue in (self._with_socket, *self._with_child.values()):
             while queue and not queue[0].queued:  # suspended or removed in the meantime
                 queue.popleft()
-            if queue and not self.is_at_limit(queue[0].checker):
+            if queue and not self.is_at_limit(queue[0]):
                 return queue
-        self.has_jobs = any(self._queues)
+        self._with_child = {owner: queue for owner, queue in self._with_child.items() if queue}
+        self.has_jobs = bool(self._with_socket or self._with_child)
         return None

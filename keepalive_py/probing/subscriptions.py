@@ -91,7 +91,10 @@ class Probes:
     def subscribe(self, checker: CheckerState, first_in: float) -> Subscription:
         on_verdict = self._on_verdict_of_joining if checker in self._joined_at else self.on_verdict
         report = MethodType(on_verdict, checker)  # as `partial`, in a third of the memory
-        return self.engine.add(checker.config, report, first_in=first_in)
+        owner = ""
+        if self.registry[checker.config.KIND].child and checker.server and checker.server.service:
+            owner = vs_name(checker.server.service.vs)
+        return self.engine.add(checker.config, report, first_in=first_in, owner=owner)
 
     def _on_verdict_of_joining(
         self, checker: CheckerState, verdict: Verdict, started: float, ended: float

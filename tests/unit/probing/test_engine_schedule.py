@@ -13,6 +13,7 @@ import pytest
 from keepalive_py.checkers.misc import MiscCheck
 from keepalive_py.checkers.operations import Connect, OpenDatagram, Probe, ProbeFailed, Receive
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.probing import Limits
@@ -453,3 +454,22 @@ def test_an_unknown_kind_of_check_is_refused(virtual: Virtual) -> None:
 
     with pytest.raises(KeyError):
         v.engine.add(Other(probe=instant), lambda *_: 1.0, first_in=0.0)
+
+
+@pytest.mark.parametrize("services", [1, 3, 12])
+def test_hanging_children_of_some_services_do_not_delay_those_of_another(virtual, services):
+    v = virtual(limits=Limits(children=4))
+
+    def add(owner, probe):
+        job = v.listen(owner, probe, every=2.0, first_in=1.0 if owner == "shop" else 0.0).job
+        job.checker = replace(job.checker, child=True)
+        job.owner = owner
+
+    for number in range(36):
+        add(f"blog{number % services}", lasting(10.0))
+    add("shop", instant)
+
+    v.loop.run(6.0)
+
+    assert v.times("shop") == pytest.approx([1, 3, 5], abs=0.06)
+    assert 4 <= v.engine.statistics.children <= (4 if services == 1 else 16)
