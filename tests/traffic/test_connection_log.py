@@ -185,3 +185,22 @@ def test_what_does_not_fit_into_the_queue_is_counted(chain, monkeypatch):
 def test_refusals(capsys, words, text):
     assert main(["sessions", "--follow", *words]) == 1
     assert text in capsys.readouterr().err
+
+
+def test_names_and_the_selection_by_name_follow_a_reload(chain):
+    chain.run(service(4, 80, "name shop"), service(4, 81, "name blog"))
+    with following(chain, "--json", "--service", "shop") as log:
+        log.wait_for(visit(chain)[0])
+        chain.run(service(4, 80, "name blog"), service(4, 81, "name shop"), service(4, 82, "name shop"))
+        assert log.wait_for(visit(chain, VIP[4], 82)[0])["service_name"] == "shop"
+        foreign, _ = visit(chain)
+        assert log.wait_for(visit(chain, VIP[4], 81)[0])["service_name"] == "shop"
+        assert foreign not in {row["client"] for row in log.rows()}
+
+        chain.run(service(4, 80, "name shop"))  # no address is new
+
+        def has_followed():
+            visit(chain)
+            return log.rows()[-1]["service"] == show(VIP[4], 80)
+
+        eventually(has_followed, within=30, what="the new name", every=0.2)

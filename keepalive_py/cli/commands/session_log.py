@@ -11,12 +11,13 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.session_services import ranges_of
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.blocks.dpvs import CONTROL_SOCKET
+from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.sessions.log import lines
 from keepalive_py.sessions.log.endings import Ended, Ending
@@ -27,28 +28,53 @@ from keepalive_py.sessions.model import Filter, ServiceRange, Session
 READ_INTERVAL: Final = 0.1  # s; many reports at once cost less than each alone
 STOP_TIME: Final = 5.0  # s for the reports that are queued at the end
 NAMES_TIMEOUT: Final = 0.5  # s for which the log waits for the daemon
+OVERVIEW_TIMEOUT: Final = 5.0  # s, once the daemon has answered
+# The pause between two questions for a reload is so many times the duration of the last, up to MAX_PAUSE.
+PAUSE: Final = 100
+MAX_PAUSE: Final = 1.0  # s
+FAILURE_PAUSE: Final = 10  # times the duration of a question that has failed
 
 
 class ServiceNames:
-    """The names that the daemon has for its services. The log works without them."""
+    """The names that the daemon has for its services. The log works without them.
 
-    def __init__(self, control: str) -> None:
+    `selected` has the addresses of the name or group `selection`, and follows the reloads too."""
+
+    def __init__(self, control: str, selection: str = "", selected: Iterable[ServiceRange] = ()) -> None:
+        self.selected = tuple(selected)
         self._control = control
+        self._selection = selection
         self._ranges: list[tuple[ServiceRange, str]] = []
         self._look_up = lru_cache(maxsize=1 << 16)(self._search)
+        self._version: tuple[object, object] | None = None  # of the configuration that they are from
+        self._due = 0.0
 
-    def refresh(self) -> None:
-        try:
-            services = Client(self._control, NAMES_TIMEOUT).get("/v1/overview")["overview"]
-        except KeepaliveError:
+    def refresh(self, *, is_urgent: bool = True) -> None:
+        """Read the names again if the daemon runs another configuration. `is_urgent`: in any case."""
+        began = time.monotonic()
+        if began < self._due and not is_urgent:
             return
-        self._ranges = []
-        for service in services:
-            if name := service.get("service_name"):
-                with contextlib.suppress(KeepaliveError):  # connections do not show a firewall mark
-                    self._ranges += [(addresses, name) for addresses in ranges_of(service)]
+        try:
+            running = Client(self._control, NAMES_TIMEOUT).get("/v1/config")
+            pause = min(PAUSE * (time.monotonic() - began), MAX_PAUSE)
+            version = running.get("applied_at"), running.get("reloading")
+            if is_urgent or version != self._version:
+                self._read(Client(self._control, OVERVIEW_TIMEOUT))
+                self._version = version
+        except KeepaliveError:
+            pause = FAILURE_PAUSE * (time.monotonic() - began)
+        self._due = time.monotonic() + pause
+
+    def _read(self, client: Client) -> None:
+        present = list(_named_ranges(client.get("/v1/overview")["overview"]))
+        self._ranges = [(addresses, name) for addresses, name in present if name]
         self._ranges.sort(key=lambda named: not named[0].port)  # one port goes before all ports
         self._look_up.cache_clear()
+        if self._selection:
+            chosen = _named_ranges(client.get("/v1/overview", service=self._selection)["overview"])
+            # The connections of an address that was removed still end.
+            removed = set(self.selected) - {addresses for addresses, _ in present}
+            self.selected = (*(addresses for addresses, _ in chosen), *removed)
 
     def of(self, session: Session) -> str:
         return self._look_up(session.protocol, session.virtual, session.virtual_port)
@@ -56,6 +82,13 @@ class ServiceNames:
     def _search(self, protocol: int, virtual: bytes, port: int) -> str:
         session = Session(protocol, b"", 0, virtual, port, b"", 0, b"", 0, "", 0)
         return next((name for addresses, name in self._ranges if addresses.has(session)), "")
+
+
+def _named_ranges(services: Iterable[dict[str, Any]]) -> Iterator[tuple[ServiceRange, str]]:
+    for service in services:
+        with contextlib.suppress(KeepaliveError):  # connections do not show a firewall mark
+            for addresses in ranges_of(service):
+                yield addresses, service.get("service_name") or ""
 
 
 class Printer:
@@ -111,7 +144,8 @@ class Printer:
 def follow(args: argparse.Namespace, wanted: Filter) -> int:
     """Run until a signal, or until --limit. Raises KeepaliveError, OSError."""
     wanted = wanted._replace(state=_ending(args.state))
-    names = ServiceNames(args.control)
+    is_by_name = isinstance(args.service, str) and parse_name(args.service).address is None
+    names = ServiceNames(args.control, args.service if is_by_name else "", wanted.ranges or ())
     left = args.limit
     with contextlib.closing(_start(args.namespace)) as follower, _catching_signals() as signals:
         names.refresh()
@@ -119,8 +153,10 @@ def follow(args: argparse.Namespace, wanted: Filter) -> int:
         for batch in _read_batches(follower, signals):
             for note in batch.notes:
                 print(f"keepalive-ctl: {note}", file=sys.stderr)
-            if batch.has_new_services:
-                names.refresh()
+            if batch.ended or batch.has_new_services:
+                names.refresh(is_urgent=batch.has_new_services)
+            if is_by_name:
+                wanted = wanted._replace(ranges=names.selected)
             printer.report_gap(batch)
             selected = set(wanted.select(connection.session for connection in batch.ended))
             ended = [connection for connection in batch.ended if connection.session in selected][:left]
