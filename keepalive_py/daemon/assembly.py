@@ -64,6 +64,7 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.kernel_settings import KernelSettings
 from keepalive_py.dataplane.leftovers import Leftovers
 from keepalive_py.dataplane.limits.component import ServiceLimits
+from keepalive_py.dataplane.limits.thresholds import ServerThresholds
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.table_claim import TableClaim
@@ -234,6 +235,7 @@ class Assembly:
             FormerDataplane(dataplane, state),
             access,
             limits,
+            ServerThresholds(dataplane, lambda: writer.mirror.present),
             relay,
             observer,  # before the announcer and VRRP, which bring clients
             NftablesOptions(capabilities, tables),

@@ -324,6 +324,8 @@ class TraceChecks:
             return finding
         what = f"{self._name(trace)} are not translated and passed on"
         remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
+        if any(server.uthreshold for server in self._service.vs.real_servers):
+            remedy = f"see whether `keepalive-ctl status` names servers at their `uthreshold`; else {remedy}"
         return self._failed(Step.FORWARDING, "not_balanced", what, self._story(trace), remedy)
 
     def _misdirected(self, trace: Trace, *suspects: Change) -> Finding | None:

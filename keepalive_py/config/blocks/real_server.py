@@ -138,7 +138,7 @@ class RealServer:
         "uthreshold",
         Integer(0, UINT32, lenient=True),
         default=0,
-        doc="Number of connections at which the server gets no new ones; 0: no limit.",
+        doc="Connections, also recently closed ones, at which the server gets no new ones; 0: no limit.",
     )
     lthreshold: int = keyword(
         "lthreshold",

@@ -1,0 +1,98 @@
+"""Reports the real servers that IPVS passes over because of their `uthreshold`. It changes nothing."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.dataplane import IPVS
+from keepalive_py.dataplane.interface import Counters, Dataplane
+from keepalive_py.dataplane.layer import Layer
+from keepalive_py.plan.table import Destination, ServiceKey, Table
+from keepalive_py.problem import Problem
+from keepalive_py.system.conditions import Condition
+
+MIN_INTERVAL: Final = 2.0  # s between two looks
+PAUSE: Final = 200  # times the processor time of a look
+MAX_INTERVAL: Final = 60.0  # s
+MAX_NAMED: Final = 5  # servers in a problem
+UNREAD: Final = Problem(
+    "limit_reached",
+    "it is not known whether servers are at their `uthreshold`",
+    remedy="the daemon tries again",
+)
+
+
+class ServerThresholds(Component):
+    """`table` returns what the dataplane has now."""
+
+    name = "thresholds"
+
+    def __init__(self, dataplane: Dataplane, table: Callable[[], Table]) -> None:
+        self._in_ipvs = dataplane.name == IPVS
+        while isinstance(dataplane, Layer):  # IPVS decides by its own counts, which a layer may correct
+            dataplane = dataplane.inner
+        self._dataplane = dataplane
+        self._table = table
+        self._condition = Condition()
+        self._interval = MIN_INTERVAL
+        self._full: set[tuple[ServiceKey, Destination]] = set()
+
+    async def configure(self, config: Config) -> None:
+        if self._in_ipvs:
+            await self._condition.keep(self._look, UNREAD, every=lambda: self._interval, waits=False)
+
+    async def close(self, *, keep_table: bool) -> None:
+        await self._condition.end()
+
+    async def _look(self) -> list[Problem]:
+        began = time.thread_time()
+        pools = {
+            key: [server for server in entry.destinations.values() if server.weight]
+            for key, entry in self._table().items()
+            if any(server.u_threshold for server in entry.destinations.values())
+        }
+        counters = await self._dataplane.counters() if pools else {}
+        were_full, self._full = self._full, set()
+        problems = []
+        for key, pool in pools.items():
+            counts = counters[key].destinations if key in counters else {}
+            full = [
+                server
+                for server in pool
+                if is_full(
+                    server, counts.get(server.endpoint, Counters()), was_full=(key, server) in were_full
+                )
+            ]
+            if full:
+                self._full.update((key, server) for server in full)
+                problems.append(_problem(key, full, are_all=len(full) == len(pool)))
+        self._interval = min(max(MIN_INTERVAL, PAUSE * (time.thread_time() - began)), MAX_INTERVAL)
+        return problems
+
+
+def is_full(server: Destination, counters: Counters, *, was_full: bool) -> bool:
+    """A full server gets clients again below its `lthreshold`, or else below 3/4 of its `uthreshold`."""
+    if not server.u_threshold:
+        return False
+    connections = counters.active_connections + counters.inactive_connections
+    if was_full:
+        return connections >= (server.l_threshold or 0.75 * server.u_threshold)
+    return connections >= server.u_threshold
+
+
+def _problem(key: ServiceKey, full: list[Destination], *, are_all: bool) -> Problem:
+    names = ", ".join(
+        f"{server.endpoint} with uthreshold {server.u_threshold}" for server in full[:MAX_NAMED]
+    )
+    if len(full) > MAX_NAMED:
+        names += f" and {len(full) - MAX_NAMED} more"
+    if are_all:
+        what = "all servers are at their `uthreshold`, so new clients are refused"
+    else:
+        what = "servers at their `uthreshold` get no new connections"
+    remedy = "add servers, or raise `uthreshold`: closed connections count too, by default for two minutes"
+    return Problem("limit_reached", what, str(key), names, remedy)
