@@ -56,6 +56,7 @@ TIMEOUTS: Final = _table(f"{PREFIX}_timeouts", Use.SESSIONS)
 LOCAL: Final = _table(f"{PREFIX}_local", Use.SESSIONS)
 SYN_PROXY: Final = _table(f"{PREFIX}_syn_proxy", Use.SESSIONS)
 LIMITS_TABLE: Final = _table(f"{PREFIX}_limits", Use.LIMITS)
+DELETIONS_TABLE: Final = _table(f"{PREFIX}_deletions", Use.LIMITS)  # for a moment, to try the kernel
 CLIENTS_TABLE: Final = _table(f"{PREFIX}_clients", Use.OBSERVING)
 FLOW_TABLE: Final = _table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
 REPLICATION_TABLE: Final = _table(f"{PREFIX}_replication", Use.REPLICATION)
@@ -109,6 +110,7 @@ class Hooks:
     RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
     LOG_ENDS = _at(PREROUTING, -170, FILTER, CONNECTION_LOG_TABLE, "reports the end of a connection")
+    LIMITS_EARLY = _at(PREROUTING, -161, FILTER, LIMITS_TABLE, "asks for cookies, notes stray ends")
     PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")
     SERVER_ENDS = _at(PREROUTING, -151, FILTER, REPLICATION_TABLE, "reports that a server ends a connection")
     UNKNOWN_HELD = _at(PREROUTING, -150, FILTER, REPLICATION_TABLE, "holds packets of unknown connections")
@@ -154,6 +156,7 @@ class Hooks:
     RESTORE = _at(FORWARD, 110, FILTER, SHARED, "gives a reply the source of its connection")
     OFFLOAD = _at(FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable")
 
+    TRY_DELETION = _at(OUTPUT, -310, FILTER, DELETIONS_TABLE, "tries once whether the kernel frees places")
     _at(OUTPUT, -200, FILTER, "", "connection tracking")
     LOG_ENDS_OUT = _at(OUTPUT, -170, FILTER, CONNECTION_LOG_TABLE, "reports an end by a local server")
     LIMITS_PROXIED = _at(OUTPUT, -103, FILTER, LIMITS_TABLE, "limits what the SYN proxy sends to IPVS")

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 from lab.access_cases import attempt
-from lab.chain import CLIENT, VIP, Chain, service
+from lab.chain import CLIENT, SERVERS, VIP, Chain, service
 from lab.daemons import QuickKeepalivePy
 from lab.limit_cases import *  # noqa: F403
 from lab.limit_cases import PATIENCE, dropped, fill
@@ -61,3 +61,19 @@ def test_a_backup_gives_no_places_to_the_connections_of_its_master(chain):
     master.ip(f"address del {VIP[4]}/32 dev lo")
 
     fill(chain, 3)
+
+
+def test_the_status_names_servers_at_their_uthreshold(chain):
+    chain.run(service(4, 80, method="NAT", each="uthreshold 2"))
+    for _ in range(6):
+        chain.connect().close()
+
+    eventually(
+        lambda: "all servers are at their `uthreshold`" in chain.problems().get("limit_reached", ""),
+        within=PATIENCE,
+        what=chain.daemon.tail,
+    )
+    (problem,) = (each for each in chain.daemon.status()["problems"] if each["kind"] == "limit_reached")
+    assert all(addresses[4] in problem["evidence"] for addresses in SERVERS.values())
+    chain.run(service(4, 80, method="NAT", each="uthreshold 20"))
+    eventually(lambda: "limit_reached" not in chain.problems(), within=PATIENCE, what="its end")

@@ -2,6 +2,7 @@
 `lab.shared_node`."""
 
 import pytest
+from lab.shared_node import below_limits
 from lab.shared_node.history import generate
 from lab.shared_node.law import compare
 from lab.shared_node.limits import play_with_limits
@@ -36,3 +37,14 @@ def test_the_law_notices_a_release_that_ends_idle_connections(tmp_path):
     program = Installation(tmp_path / "release", "349945e").bin / "keepalive-py"
     (comparison,) = compare([STRAY_DATAGRAMS], tmp_path, "nftables", program=str(program))
     assert {"database", "report"} <= set(comparison.worse_services)
+
+
+def test_a_service_below_its_limits_loses_no_more_than_without_them(tmp_path):
+    for result in below_limits.compare(list(map(below_limits.generate, (0, 1, 4))), tmp_path, "ipvs"):
+        assert result.is_good, str(result)
+
+
+def test_the_law_notices_a_release_whose_limits_turn_good_clients_away(tmp_path):
+    program = Installation(tmp_path / "release", "6e4e183").bin / "keepalive-py"
+    (result,) = below_limits.compare([below_limits.generate(8)], tmp_path, "nftables", str(program))
+    assert not result.is_good

@@ -11,6 +11,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from keepalive_py.dataplane.limits import rules
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE, PREROUTING, Hook
@@ -75,6 +76,17 @@ def count_places(node):
     with contextlib.closing(NamedTable(LIMITS_TABLE, str(node.path))) as table:
         names = [name for name in table.listing().sets if name.startswith("open")]
         return sum(len(list(table.expirations(name))) for name in names)
+
+
+def has_service_in(node, name):
+    with contextlib.closing(NamedTable(LIMITS_TABLE, str(node.path))) as table:
+        return bool(table.keys(name))
+
+
+def wait_settled(node, places):
+    """Just after connections have closed, clients without a place may pass."""
+    eventually(lambda: count_places(node) == places, within=PATIENCE, what="the ends")
+    eventually(lambda: not has_service_in(node, rules.CHURNING), within=PATIENCE, what="the sweep")
 
 
 def dropped(chain, name, keyword):
@@ -147,7 +159,30 @@ def test_each_end_of_a_connection_frees_its_place(chain, method):
     )
     chain.server.call(server_ends[1].abort)
 
-    fill(chain, 4)  # a client that comes before the sweep repeats its SYN
+    wait_settled(chain.node, places=0)
+    fill(chain, 4)
+
+
+def test_closed_connections_do_not_fill_a_small_limit(chain):
+    chain.run(service(4, 80, "max_connections 20"))
+    for _ in range(150):
+        with chain.connect() as connection:
+            assert ask(connection)
+    with contextlib.closing(NamedTable(LIMITS_TABLE, str(chain.node.path))) as table:
+        assert not table.counters(rules.COUNTERS["max_connections"])
+
+
+@pytest.mark.parametrize("method", ["FNAT", "NAT"])
+def test_places_without_a_connection_are_freed_when_a_client_needs_them(chain, method):
+    chain.run(service(4, 80, "max_connections 5", method=method))
+    held = knock(chain, 2, 2)
+    with contextlib.closing(NamedTable(LIMITS_TABLE, str(chain.node.path))) as table:
+        (name,) = (name for name in table.listing().sets if name.startswith("open"))
+        stale = [(bytes([number]) * 16, b"", 900_000) for number in range(3)]
+        table.transact(list(table.codec.add_expiring(name, stale, 900)))
+
+    fill(chain, 3)
+    assert all(map(ask, held))
 
 
 def test_half_open_connections_lose_their_places_and_established_ones_do_not(chain):
@@ -204,6 +239,7 @@ def test_groups_marks_and_all_ports(chain):
     assert len(knock(chain, 6, 6, VIP2[4], 80)) == 6
     marked.pop().close()
     run("max_connections 4")
+    wait_settled(chain.node, places=8)
     fill(chain, 2, VIP[4], 90)
 
 

@@ -5,10 +5,11 @@ It needs root, because a new kernel refuses the proxy's rules in a user namespac
 
 import contextlib
 
+from keepalive_py.dataplane.limits.rules import COUNTERS
 from keepalive_py.lab.waiting import eventually
 from lab.access_cases import DENY, attempt, group
 from lab.chain import VIP, ask, service
-from lab.limit_cases import PATIENCE, SILENCE, dropped, send_syns
+from lab.limit_cases import PATIENCE, SILENCE, dropped, has_service_in, send_syns
 
 
 def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
@@ -33,3 +34,15 @@ def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
     beyond.settimeout(SILENCE)
     with contextlib.suppress(OSError):
         assert not ask(beyond)
+
+
+def test_unproven_syns_do_not_displace_clients(chain):
+    """The flood stays below `syn_proxy_rate`."""
+    chain.run(
+        service(4, 80, "syn_proxy", "max_connections 20"),
+        service(4, 81, "syn_proxy", "max_connection_rate 20"),
+    )
+    for port in (80, 81):
+        send_syns(chain, 100, port)
+        assert all(map(ask, [chain.connect(VIP[4], port) for _ in range(15)]))
+    assert not any(has_service_in(chain.node, name) for name in COUNTERS.values())

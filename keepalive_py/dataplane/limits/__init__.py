@@ -4,6 +4,8 @@
 |---|---|
 | `services` | the limited services of a configuration |
 | `rules` | the table that enforces the limits |
-| `table` | writes it, and enters the connections that are open already |
+| `connections` | reads the kernel's connections of these services |
+| `table` | writes the table, and enters the connections that are open already |
+| `audit` | corrects it by the kernel's connections |
 | `component` | keeps it as a part of the daemon, and reports the drops |
 """

@@ -12,15 +12,19 @@ from typing import Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.capabilities import LIMITS, SYNC_DAEMON, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits.audit import Auditor
+from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.services import LimitedService, Owners, find_limited
-from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable, OpenConnections
+from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.nft_deletions import frees_deleted_elements
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
 from keepalive_py.net import Protocol
@@ -29,12 +33,18 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
-READ_INTERVAL: Final = 1.0  # s between two readings of the counters
+READ_INTERVAL: Final = 0.25  # s between two readings of the counters; a client repeats its SYN after 1 s
 WARNING_TIME: Final = 60.0  # s after the last drop
 RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of IPVS takes longer
 TCP_IDLE_TIME: Final = 900  # s, the default of IPVS
 NOT_IN_FORCE: Final = Problem(
     LIMITS.kind, "a limit of connections is not in force", remedy="mend that, or remove the limit"
+)
+KEPT_PLACES: Final = Problem(
+    LIMITS.kind,
+    "`max_connections` is not in force",
+    evidence="this kernel does not free the place of a closed connection",
+    remedy="update the kernel to one from after October 2023, or remove the limit",
 )
 UNSEEN_COPIES: Final = (
     "a limit for UDP would drop the flows that `lvs_sync_daemon` has copied; it needs FNAT beside that"
@@ -46,7 +56,8 @@ class ServiceLimits(Component):
 
     Without a limit, one service can take all entries of conntrack, and all processor time. A limit cures that
     for new connections, and only the clients of the service that has it pay. Its count can be wrong, since
-    the node does not see every end. So it never drops a packet of an open connection, and each place expires.
+    the node does not see every end. So it never drops a packet of an open connection, each place expires, and
+    the kernel's table of connections corrects the count when a client finds no place.
     If the rules cannot be written, the service runs without them, and that is a problem in the status."""
 
     name = "limits"
@@ -57,6 +68,8 @@ class ServiceLimits(Component):
         self._in_ipvs = dataplane.name == IPVS
         self._condition = Condition()
         self._table = KeptTable(keeper, LIMITS_TABLE, self._condition, adopts=False, kind=LimitTable)
+        self._auditor = Auditor(self._table)
+        self._frees_places: bool | None = None  # whether the kernel does
         self._config = Config()
         self._services: list[LimitedService] = []  # whose limits are possible
         self._numbers: dict[ServiceKey, int] = {}  # by the first key of each
@@ -84,7 +97,7 @@ class ServiceLimits(Component):
     async def configure(self, config: Config) -> None:
         await self._condition.pause()
         self._config = config
-        self._choose_services()
+        await self._choose_services()
         if not self._services and self._table.kernel is None:
             self._condition.set(self._impossible)
             return
@@ -94,7 +107,7 @@ class ServiceLimits(Component):
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._attempted.wait(), RELOAD_PATIENCE)
 
-    def _choose_services(self) -> None:
+    async def _choose_services(self) -> None:
         services = find_limited(self._config, in_ipvs=self._in_ipvs)
         if self._capabilities.lack(LIMITS):  # the capabilities report it
             services = []
@@ -105,9 +118,16 @@ class ServiceLimits(Component):
         ]
         refused_numbers = {service.number for service in refused}
         former_limits = _limits_of(self._services)
-        self._services = []
+        possible = []
         if self._capabilities.forwarder in LIMITS.needs:  # one without traffic needs no rules
-            self._services = [service for service in services if service.number not in refused_numbers]
+            possible = [service for service in services if service.number not in refused_numbers]
+        if self._frees_places is None and any(map(_deletes_places, possible)):
+            self._frees_places = await asyncio.to_thread(frees_deleted_elements)
+        if self._frees_places is False:
+            for service in filter(_deletes_places, possible):
+                self._impossible.append(replace(KEPT_PLACES, where=str(service.keys[0])))
+            possible = [service for service in map(_without_places, possible) if service.vs.has_limits]
+        self._services = possible
         self._numbers = {service.keys[0]: service.number for service in self._services}
         # The warning about a limit ends with that limit.
         for counter, _ in former_limits.items() - _limits_of(self._services).items():
@@ -145,8 +165,11 @@ class ServiceLimits(Component):
             await self._write()
         finally:
             self._attempted.set()
-        if self._services:
-            self._count(await self._table.use(_read_drops))
+        if isinstance(self._wanted, LimitObjects) and self._wanted.connections is not None:
+            dropped, lately_full = await self._table.use(_read_drops)
+            self._count(dropped)
+            self._auditor.suspect(lately_full)
+            await self._auditor.audit_if_due(self._wanted.connections)
         return [*self._impossible, *self._warnings()]
 
     async def _write(self) -> None:
@@ -184,6 +207,16 @@ class ServiceLimits(Component):
                     )
 
 
+def _deletes_places(service: LimitedService) -> bool:
+    return bool(service.vs.max_connections) and service.has(Protocol.TCP)
+
+
+def _without_places(service: LimitedService) -> LimitedService:
+    if not _deletes_places(service):
+        return service
+    return service._replace(vs=replace(service.vs, max_connections=0))
+
+
 def _has_sync_daemon(config: Config) -> bool:
     return any(True for _ in SYNC_DAEMON.places(config))
 
@@ -206,12 +239,12 @@ def _build(
     namespace = config.global_defs.net_namespace_ipvs
     is_replicated = session_replication_of(config.extensions) is not None
     is_synced = in_ipvs and _has_sync_daemon(config)
-    connections = OpenConnections(services, owners, idle, namespace, in_ipvs, is_replicated, is_synced)
+    connections = OpenConnections(services, owners, idle, namespace, is_replicated, is_synced)
     wanted = LimitObjects(connections=connections)
     wanted.add(rules.table(services, exempt, idle, in_ipvs=in_ipvs))
     return wanted
 
 
-def _read_drops(table: NamedTable) -> dict[tuple[int, str], int]:
+def _read_drops(table: NamedTable) -> tuple[dict[tuple[int, str], int], list[int]]:
     assert isinstance(table, LimitTable)
-    return table.dropped()
+    return table.dropped(), table.lately_full()

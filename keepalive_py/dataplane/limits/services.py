@@ -32,6 +32,10 @@ class LimitedService(NamedTuple):
     def has_mark(self) -> bool:
         return any(key.fwmark for key in self.keys)
 
+    @property
+    def is_proxied(self) -> bool:
+        return self.vs.syn_proxy and _is_fullnat(self.vs) and self.has(Protocol.TCP) and not self.has_mark
+
     def has(self, protocol: Protocol) -> bool:
         return any(key.protocol in (protocol, None) for key in self.keys)
 

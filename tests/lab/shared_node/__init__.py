@@ -13,5 +13,7 @@ conntrack table belongs to the whole kernel, so this needs a kernel of its own.
 | `overloads` | the traffic that fills the table |
 | `law` | plays a history on both nodes, and compares them |
 | `limits` | plays a history on a node whose services have limits |
+| `below_limits` | the second law: a service below its limits loses no more clients than without them |
+| `twins` | the two nodes and the services for that law |
 | `plain_daemon` | the daemon without its protections |
 """

@@ -5,6 +5,8 @@
 
 The exit status is 1 if a quiet service loses more with our protections, or if a history has not filled the
 table. With --limits only our node plays, and the noisy service must stay within 5 % of its limit.
+With --below-limits a service that stays below its limits must lose no more clients than its twin without
+them. That leaves the table of conntrack as it is, so it needs a test kernel only for IPVS.
 """
 
 import argparse
@@ -17,6 +19,7 @@ from pathlib import Path
 from isolation import isolate
 from releases.installation import Installation
 
+from lab.shared_node import below_limits
 from lab.shared_node.history import generate
 from lab.shared_node.law import MAX_PAIRS, compare
 from lab.shared_node.limits import LIMITS, play_with_limits
@@ -35,13 +38,32 @@ def judge_limits(chosen, directory):
     return int(bool(wrong))
 
 
+def judge_below_limits(chosen, directory, program):
+    histories = [below_limits.generate(seed) for seed in range(chosen.first, chosen.first + chosen.count)]
+    results = []
+    for start in range(0, len(histories), chosen.pairs):
+        some = histories[start : start + chosen.pairs]
+        for result in below_limits.compare(some, directory / str(start), chosen.dataplane, program):
+            print(result, flush=True)
+            results.append(result)
+    visits = sum(result.visits for result in results)
+    limited = sum(result.lost_with_limits for result in results)
+    unlimited = sum(result.lost_without for result in results)
+    print(f"Of {visits} clients {limited} were lost with limits, and {unlimited} without them.")
+    print(f"The limits dropped {sum(result.dropped_packets for result in results)} packets.")
+    worse = sum(not result.is_good for result in results)
+    print(f"{len(results)} histories below the limits: {worse} were worse.")
+    return int(bool(worse))
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("count", type=int, help="of histories")
     parser.add_argument("--first", type=int, default=0, help="seed")
     parser.add_argument("--dataplane", choices=["nftables", "ipvs"], default="nftables")
-    parser.add_argument("--pairs", type=int, default=1, help="of nodes that play at a time")
+    parser.add_argument("--pairs", type=int, default=1, help="of nodes, or of twins, that play at a time")
     parser.add_argument("--limits", action="store_true", help="give the services limits, and judge those")
+    parser.add_argument("--below-limits", action="store_true", help="judge services below their limits")
     parser.add_argument("--release", help="the commit of a release to judge in place of this checkout")
     parser.add_argument(
         "--shrink-the-table-of-this-host",
@@ -49,9 +71,11 @@ def main():
         help="run without a test kernel; meanwhile this machine can track only 512 connections",
     )
     chosen = parser.parse_args()
-    if not (os.environ.get("KEEPALIVE_BOOTED") or chosen.shrink_the_table_of_this_host):
+    if not (
+        chosen.below_limits or os.environ.get("KEEPALIVE_BOOTED") or chosen.shrink_the_table_of_this_host
+    ):
         parser.error("this changes the whole kernel: run it with tests/kernel/boot")
-    if not 1 <= chosen.pairs <= MAX_PAIRS:
+    if chosen.pairs < 1 or (chosen.pairs > MAX_PAIRS and not chosen.below_limits):
         parser.error(f"--pairs must be from 1 to {MAX_PAIRS}: more would overfill the buckets of conntrack")
     isolate()
     with tempfile.TemporaryDirectory(dir="/run") as name:
@@ -61,6 +85,8 @@ def main():
         program = None
         if chosen.release:
             program = str(Installation(directory / "release", chosen.release).bin / "keepalive-py")
+        if chosen.below_limits:
+            return judge_below_limits(chosen, directory, program)
         comparisons = compare(
             map(generate, range(chosen.first, chosen.first + chosen.count)),
             directory,

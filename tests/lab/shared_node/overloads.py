@@ -18,6 +18,12 @@ BURST_INTERVAL = 0.1  # s
 ADDRESSES = {name: ip_network(name) for name in (CROWD, FORGED)}
 
 
+def encode_syn(source, target, sequence):
+    segment = encode(Segment(source, target, sequence, 0, SYN))
+    addresses = source.address.packed + target.address.packed
+    return struct.pack("!BxH4xBB2x8s", 0x45, 20 + len(segment), 64, socket.IPPROTO_TCP, addresses) + segment
+
+
 class Overload:
     """Begins the flows of one history on the client host."""
 
@@ -83,10 +89,7 @@ class Overload:
     def _unfinished_handshakes(self):
         source = Endpoint(self._any_address(FORGED), self._chance.randrange(1024, 65536))
         target = Endpoint(ip_address(VIP), self._port)
-        segment = encode(Segment(source, target, self._chance.getrandbits(32), 0, SYN))
-        addresses = source.address.packed + target.address.packed
-        header = struct.pack("!BxH4xBB2x8s", 0x45, 20 + len(segment), 64, socket.IPPROTO_TCP, addresses)
-        self._raw.sendto(header + segment, (VIP, 0))
+        self._raw.sendto(encode_syn(source, target, self._chance.getrandbits(32)), (VIP, 0))
 
     def _datagrams_to(self, address, port):
         source = bytes(4) + self._any_address(CROWD).packed + bytes(4)

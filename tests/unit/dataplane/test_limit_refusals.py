@@ -76,3 +76,16 @@ def test_a_limit_that_cannot_hold_as_written_is_an_error_and_not_a_lower_limit(l
 
     assert result.diagnostics
     assert not result.config.virtual_servers[0].has_limits
+
+
+async def test_a_kernel_that_frees_no_places_runs_the_service_with_its_rate_alone(monkeypatch):
+    monkeypatch.setattr("keepalive_py.dataplane.limits.component.frees_deleted_elements", lambda: False)
+    limits = create_limits(Capabilities(IPVS))
+    limits._config = loaded("max_connections 5\nmax_connection_rate 7").config
+
+    await limits._choose_services()
+
+    (service,) = limits._services
+    assert (service.vs.max_connections, service.vs.max_connection_rate) == (0, 7)
+    (problem,) = limits._impossible
+    assert (problem.kind, problem.where) == ("limit_missing", "TCP 192.0.2.1:80")

@@ -1,0 +1,116 @@
+"""The connections that the kernel has for the limited services. The calls block."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits.rules import IdleTimes
+from keepalive_py.dataplane.limits.services import LimitedService, Owners
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import Family, Protocol
+from keepalive_py.sessions import kernel
+from keepalive_py.sessions.model import Session
+
+HALF_OPEN: Final = ("SYN_SENT", "SYN_RECV")
+UNFINISHED: Final = ("ESTABLISHED", *HALF_OPEN)
+PORT: Final = struct.Struct(">H2x")
+
+Members = dict[bytes, tuple[int, int]]  # by key: the seconds that it may be idle, and those that are left
+
+
+@dataclass(slots=True)
+class Census:
+    """The connections of one set: the keys of all that may keep a place, and how many are surely open."""
+
+    unfinished: set[bytes] = field(default_factory=set)
+    established: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class OpenConnections:
+    """Reads the connections that belong into the sets.
+
+    The kernel also has connections whose end this node will not see: those of clients that vanished days
+    ago, and copies from other nodes. With places they would close a service that is nearly idle.
+    `is_replicated`: with `session_replication`. `is_synced`: with `lvs_sync_daemon`."""
+
+    services: Sequence[LimitedService]
+    owners: Owners
+    idle: IdleTimes
+    namespace: str | None
+    is_replicated: bool = False
+    is_synced: bool = False
+
+    def read(self, names: Collection[str]) -> dict[str, Members]:
+        return run_in(self.namespace, lambda: self._sort(names))
+
+    def count(self, sets: Mapping[str, LimitedService]) -> dict[str, Census]:
+        return run_in(self.namespace, lambda: self._count(sets))
+
+    def _sort(self, names: Collection[str]) -> dict[str, Members]:
+        members: dict[str, Members] = {name: {} for name in names}
+        for service, session, left, is_certain in self._unfinished(self.services):
+            if session.state not in HALF_OPEN:
+                for name in self._sets(service, session, is_certain=is_certain):
+                    if name in members:
+                        members[name][_encode(session)] = (self.idle.of(session.protocol), left)
+        return members
+
+    def _count(self, sets: Mapping[str, LimitedService]) -> dict[str, Census]:
+        counts = {name: Census() for name in sets}
+        for service, session, _, is_certain in self._unfinished(sets.values()):
+            if census := counts.get(rules.open_set(service, _family(session), self.idle)):
+                census.unfinished.add(_encode(session))
+                census.established += is_certain and session.state not in HALF_OPEN
+        return counts
+
+    def _unfinished(
+        self, services: Collection[LimitedService]
+    ) -> Iterator[tuple[LimitedService, Session, int, bool]]:
+        """Yield each open or half-open session with its service, the seconds for which it still counts, and
+        whether no other service can have it.
+
+        Conntrack is asked where it knows the service: IPVS does not learn of an end on another node."""
+        copies = {_encode(session) for session in kernel.synced()} if self.is_synced else set()
+        established_time = kernel.established_time()
+        for is_tracked in {service.is_tracked for service in services}:
+            by_key = {key: each for each in services if each.is_tracked == is_tracked for key in each.keys}
+            for session in kernel.tracked() if is_tracked else kernel.read():
+                if session.protocol != Protocol.UDP and session.state not in UNFINISHED:
+                    continue
+                left = self._time_left(session, established_time)
+                if left <= 0 or (copies and _encode(session) in copies):
+                    continue
+                keys = self.owners.of(session)
+                for key in by_key.keys() & keys:
+                    yield by_key[key], session, left, len(keys) == 1
+
+    def _time_left(self, session: Session, established_time: int) -> int:
+        """Return the seconds for which the session still counts. Conntrack keeps one of TCP for longer than
+        that, and what it has used of its `established_time` is the silence of the connection."""
+        if session.protocol == Protocol.UDP or session.state in HALF_OPEN or session.timeout <= self.idle.tcp:
+            return max(1, session.timeout)
+        silence = max(0, established_time - session.timeout)
+        return self.idle.tcp - silence
+
+    def _sets(self, service: LimitedService, session: Session, *, is_certain: bool) -> Iterator[str]:
+        """A session that may be another service's must pass, but must not take a place. Nor does a flow of
+        UDP that may be a copy, which looks like any other: it takes its place with its next datagram."""
+        family = _family(session)
+        may_be_copy = self.is_replicated and service.is_tracked and session.protocol == Protocol.UDP
+        if is_certain and not may_be_copy:
+            yield rules.open_set(service, family, self.idle)
+        if session.protocol == Protocol.UDP:
+            yield rules.flow_set(service, family, self.idle)
+
+
+def _encode(session: Session) -> bytes:
+    return session.client + PORT.pack(session.client_port) + session.virtual + PORT.pack(session.virtual_port)
+
+
+def _family(session: Session) -> Family:
+    return Family.INET if len(session.virtual) == 4 else Family.INET6

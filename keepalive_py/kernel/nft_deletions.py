@@ -1,0 +1,77 @@
+"""Finds out whether an element that a rule deletes from a set leaves room for another.
+
+Until autumn 2023 it went on counting for the size of the set. The repair was backported, so a version says
+nothing, and the kernel accepts the rule either way. Only a packet shows the difference.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+from typing import Final
+
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import DELETIONS_TABLE, Hooks
+
+INTERVAL: Final = 0.01  # s between two packets, and between two sweeps of the sets
+MAX_PACKETS: Final = 300
+ENOUGH_SWEEPS: Final = 10
+LASTING: Final = 60  # s
+
+
+def frees_deleted_elements() -> bool | None:
+    """Try it with datagrams to a socket of our own on loopback. It blocks, usually for some 50 ms.
+
+    The result is None if the attempt shows nothing, as when loopback is down."""
+    try:
+        with (
+            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own,
+            contextlib.closing(NamedTable(DELETIONS_TABLE)) as table,
+        ):
+            own.bind(("127.0.0.1", 0))
+            own.connect(own.getsockname())
+            try:
+                table.apply(None, _rules(own.getsockname()[1]))
+                return _watch(own, table)
+            finally:
+                table.remove()
+    except (KeepaliveError, OSError):
+        return None
+
+
+def _rules(port: int) -> Objects:
+    """Each packet tries to add an element to two sets of size 1, and is counted where it finds room. A rule
+    deletes the element of the one. That of the other expires, which shows that the kernel sweeps them."""
+    built = Objects()
+    same_key = rule.next_number(1, 0)
+    uses = {
+        "deleted": same_key + rule.keep_in("deleted", LASTING) + same_key + rule.delete_from("deleted"),
+        "expired": rule.next_number(MAX_PACKETS, 0) + rule.keep_in("expired", INTERVAL),
+    }
+    rules = []
+    for name, use in uses.items():
+        built.sets[name] = Set((SLOT,), flags=SET_DYNAMIC | SET_TIMEOUT, size=1, sweep_interval=INTERVAL)
+        built.sets[f"{name}_count"] = Set((SLOT,), flags=SET_DYNAMIC)
+        count = same_key + rule.count_in(f"{name}_count")
+        rules.append(rule.on_loopback(rule.OUTPUT_INTERFACE, port) + use + count)
+    built.chains["attempt"] = Chain(tuple(rules), Hooks.TRY_DELETION)
+    return built
+
+
+def _watch(own: socket.socket, table: NamedTable) -> bool | None:
+    def additions(name: str) -> int:
+        return sum(packets for packets, _ in table.counters(f"{name}_count").values())
+
+    for _ in range(MAX_PACKETS):
+        with contextlib.suppress(PermissionError):  # a firewall has dropped it, behind our rules
+            own.send(b"")
+        if additions("deleted") > 1:
+            return True
+        if additions("expired") > ENOUGH_SWEEPS:
+            return False
+        time.sleep(INTERVAL)
+    return None
