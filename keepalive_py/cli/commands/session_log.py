@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import math
 import os
 import signal
 import sys
@@ -32,6 +33,7 @@ OVERVIEW_TIMEOUT: Final = 5.0  # s, once the daemon has answered
 # The pause between two questions for a reload is so many times the duration of the last, up to MAX_PAUSE.
 PAUSE: Final = 100
 MAX_PAUSE: Final = 1.0  # s
+SHARED_TIME: Final = 5.0  # s for which the daemon may repeat an overview from before a reload
 FAILURE_PAUSE: Final = 10  # times the duration of a question that has failed
 
 
@@ -48,6 +50,7 @@ class ServiceNames:
         self._look_up = lru_cache(maxsize=1 << 16)(self._search)
         self._version: tuple[object, object] | None = None  # of the configuration that they are from
         self._due = 0.0
+        self._read_again_at = math.inf
 
     def refresh(self, *, is_urgent: bool = True) -> None:
         """Read the names again if the daemon runs another configuration. `is_urgent`: in any case."""
@@ -58,9 +61,11 @@ class ServiceNames:
             running = Client(self._control, NAMES_TIMEOUT).get("/v1/config")
             pause = min(PAUSE * (time.monotonic() - began), MAX_PAUSE)
             version = running.get("applied_at"), running.get("reloading")
-            if is_urgent or version != self._version:
+            has_changed = is_urgent or version != self._version
+            if has_changed or began >= self._read_again_at:
                 self._read(Client(self._control, OVERVIEW_TIMEOUT))
                 self._version = version
+                self._read_again_at = began + SHARED_TIME if has_changed else math.inf
         except KeepaliveError:
             pause = FAILURE_PAUSE * (time.monotonic() - began)
         self._due = time.monotonic() + pause
