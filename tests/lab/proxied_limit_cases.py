@@ -46,3 +46,11 @@ def test_unproven_syns_do_not_displace_clients(chain):
         send_syns(chain, 100, port)
         assert all(map(ask, [chain.connect(VIP[4], port) for _ in range(15)]))
     assert not any(has_service_in(chain.node, name) for name in COUNTERS.values())
+
+    served = 0
+    for _ in range(8):
+        with contextlib.suppress(OSError):
+            client = chain.connect()
+            client.settimeout(PATIENCE if served < 5 else SILENCE)
+            served += bool(ask(client))
+    assert served == 5

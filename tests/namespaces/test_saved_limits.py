@@ -24,9 +24,14 @@ def has_own_table(node):
 def test_saved_places_load_and_do_not_stay(tmp_path, nft):
     saved = tmp_path / "nftables.conf"
     with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
-        chain.run(service(4, 80, "max_connections 3"), service(4, 81, "max_connections 3"))
+        chain.run(
+            service(4, 80, "max_connections 3"),
+            service(4, 81, "max_connections 3"),
+            service(4, 82, "syn_proxy", "max_connections 300"),
+        )
         staying, *leaving = fill(chain, 3)
         send_syns(chain, 3, 81)
+        send_syns(chain, 3, 82)
         saved.write_text("flush ruleset\n" + chain.node.output([nft, "list", "ruleset"]))
         assert f"{VIP[4]} . 80 timeout" in saved.read_text()
         for connection in leaving:

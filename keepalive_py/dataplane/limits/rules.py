@@ -11,10 +11,11 @@ A full set does not prove a full service. The place of a closed connection stays
 sweep. So while many close, the service is `churning`, and a client without a place passes, unless the audit
 has found the service `crowded`. The audit also frees the places whose ends no rule has seen.
 
-Behind the SYN proxy, the set `unproven` has the handshakes that began without a cookie. It is a small part of
-the limits, and a SYN that finds no room in it gets a cookie.
+Behind the SYN proxy, a SYN without a cookie is `unproven` and pays nothing. The ACK that ends its handshake
+pays instead. More cookies would cost clients, since the proxy does not repeat a lost packet. So they are
+only used at the limit, to keep the clients beyond it away from the servers.
 
-Only `admit` drops, and only a packet that opens a connection gets there. With the nftables dataplane that is
+Apart from that ACK, only a packet that opens a connection is dropped. With the nftables dataplane that is
 the first packet of an entry of conntrack. With IPVS it is a SYN, or a datagram of an unknown flow. IPVS needs
 no conntrack except for FULLNAT, and a rule that asked would turn it on. So the other services of IPVS have a
 second set, `flows`, which knows all their flows of UDP.
@@ -37,7 +38,7 @@ from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 HALF_OPEN_TIME: Final = 5  # s for which a SYN has a place; it covers two retransmissions
-ANSWER_TIME: Final = 0.5  # s for which a SYN that its server does not answer counts as unproven
+UNPROVEN_TIME: Final = 65  # s for which a server waits for the end of a handshake
 MIN_BURST: Final = 6  # connections, as a browser opens them
 # The place of a closed connection is free after the kernel's next sweep, which visits the whole set.
 SWEPT_PER_SECOND: Final = 100_000
@@ -45,12 +46,12 @@ MIN_SWEEP_INTERVAL: Final = 0.1  # s
 MAX_FLOWS: Final = 1 << 24
 SWEEP_DELAY: Final = 0.15  # s that a sweep may be late, or take to free the places
 UNSWEPT_SHARE: Final = 0.1  # of the places, which closed connections may have without making a service churn
-UNPROVEN_SHARE: Final = 0.1  # of each limit
-FULL_TIME: Final = 2  # s for which LATELY_FULL has a service
+FULL_TIME: Final = 2  # s for which LATELY_FULL and DROPPING have a service
 CONNECTION_SETS: Final = ("open", "flows")  # how their names begin
 # These sets have numbers of services.
 CHURNING: Final = "churning"
 CROWDED: Final = "crowded"
+DROPPING: Final = "dropping"
 LATELY_FULL: Final = "lately_full"
 EXPIRING: Final = SET_DYNAMIC | SET_TIMEOUT
 # The sets that count the dropped packets of each service, by keyword.
@@ -88,25 +89,21 @@ def table(
     built = Objects()
     built.sets.update(dict.fromkeys(COUNTERS.values(), Set((SLOT,), flags=SET_DYNAMIC)))
     built.sets[CROWDED] = Set((SLOT,), flags=SET_DYNAMIC)
-    built.sets[CHURNING] = built.sets[LATELY_FULL] = Set((SLOT,), flags=EXPIRING)
+    built.sets.update(dict.fromkeys((CHURNING, DROPPING, LATELY_FULL), Set((SLOT,), flags=EXPIRING)))
     built.chains[UNLIMITED] = Chain((ACCEPT,))
     admit: dict[ServiceKey, str] = {}
     follow: dict[ServiceKey, str] = {}
     proxied: dict[ServiceKey, str] = {}
     ended: dict[ServiceKey, str] = {}
     proving: dict[ServiceKey, str] = {}
-    answered: dict[ServiceKey, str] = {}
     stray: dict[ServiceKey, str] = {}
     for service in services:
         chains = _ServiceChains(built, service, idle, in_ipvs=in_ipvs)
         admit.update(dict.fromkeys(service.keys, chains.admit))
         follow.update(dict.fromkeys(service.keys, chains.follow))
-        if service.vs.syn_proxy and service.is_tracked:
-            proxied.update((key, chains.follow) for key in service.keys if key.protocol is Protocol.TCP)
-        if chains.prove:
+        if service.is_proxied:
+            proxied.update(dict.fromkeys(service.keys, chains.from_proxy))
             proving.update(dict.fromkeys(service.keys, chains.prove))
-        if chains.answered:
-            answered.update(dict.fromkeys(service.keys, chains.answered))
         if chains.ended and service.is_tracked:
             stray.update(dict.fromkeys(service.keys, chains.follow))
         if chains.ended:
@@ -120,24 +117,19 @@ def table(
     else:
         admitting = _dispatch(built, "admit", admit | passing)
         built.chains["before_balance"] = Chain(admitting, Hooks.LIMITS_BALANCE)
+        if proxied:
+            admitting = _dispatch(built, "proxied", admit | proxied | passing)
         built.chains["before_balance_out"] = Chain(admitting, Hooks.LIMITS_BALANCE_OUT)
         if proving or any(service.vs.max_connections for service in services):
             following = _dispatch(built, "follow", follow | passing)
             built.chains["requests"] = Chain(following, Hooks.LIMITS_REQUESTS)
             built.chains["requests_out"] = Chain(following, Hooks.LIMITS_REQUESTS_OUT)
-    _add_replies(built, ended, answered)
+    if ended:
+        built.chains["ends"] = Chain(tuple(_dispatch_ends(built, ended)))
+        is_end = rule.of_protocol(Protocol.TCP) + IS_LAST
+        built.chains["replies"] = Chain((is_end + rule.jump("ends"),), Hooks.LIMITS_REPLIES)
     _add_early(built, proving, stray, follow.keys() | passing.keys())
     return built
-
-
-def _add_replies(built: Objects, ended: dict[ServiceKey, str], answered: dict[ServiceKey, str]) -> None:
-    replies = []
-    for word, chains, flags in (("ended", ended, IS_LAST), ("answered", answered, rule.tcp_flags(SYN, SYN))):
-        if chains:
-            built.chains[word] = Chain(tuple(_dispatch_replies(built, word, chains)))
-            replies.append(rule.of_protocol(Protocol.TCP) + flags + rule.jump(word))
-    if replies:
-        built.chains["replies"] = Chain(tuple(replies), Hooks.LIMITS_REPLIES)
 
 
 def _add_early(
@@ -180,40 +172,27 @@ def _dispatch(built: Objects, word: str, chains: dict[ServiceKey, str]) -> tuple
     return tuple(rules)
 
 
-def _dispatch_replies(built: Objects, word: str, chains: dict[ServiceKey, str]) -> Iterator[bytes]:
-    """Yield the rules for packets to clients. These lack the mark, so each mark's set is tried."""
+def _dispatch_ends(built: Objects, chains: dict[ServiceKey, str]) -> Iterator[bytes]:
+    """Yield the rules for the last packets to clients. These lack the mark, so each mark's set is tried."""
     by_address = {key: chain for key, chain in chains.items() if not key.fwmark}
-    for kind, name in _add_maps(built, word, by_address):
+    for kind, name in _add_maps(built, "ended", by_address):
         source = (rule.SOURCE[kind.family], rule.SOURCE_PORT)[: len(kind.in_packet)]
         yield rule.only(kind.family, Protocol.TCP) + rule.load(*source) + rule.dispatch(name)
     for chain in dict.fromkeys(chain for key, chain in chains.items() if key.fwmark):
         yield rule.jump(chain)
 
 
-def _load_ends_of_reply(family: Family) -> bytes:
-    source, source_port, destination, destination_port = rule.ENDS[family]
-    return rule.load(destination, destination_port, source, source_port)
-
-
 def _sweep_interval(size: int) -> float:
     return min(max(size / SWEPT_PER_SECOND, MIN_SWEEP_INTERVAL), 1.0)
 
 
-def _places(family: Family, size: int) -> Set:
-    return Set(rule.ENDS[family], flags=EXPIRING, size=size, sweep_interval=_sweep_interval(size))
-
-
-def _room_for_unproven(service: LimitedService) -> int:
-    """Return how many handshakes of each family may be under way without a cookie."""
-    if not service.is_proxied:
-        return 0
-    lowest = min(filter(None, (service.vs.max_connections, service.vs.max_connection_rate)))
-    return int(UNPROVEN_SHARE * lowest / len(service.families))
+def _unproven(family: Family) -> str:
+    return f"unproven{DIGIT[family]}"
 
 
 class _ServiceChains:
     """Adds the chains and sets of one service to a table. Its public attributes are the names of the chains.
-    `ended` is "" if no set has connections of TCP. `prove` and `answered` are "" without the SYN proxy."""
+    `ended` is "" if no set has connections of TCP. `prove` and `from_proxy` need the SYN proxy."""
 
     def __init__(self, built: Objects, service: LimitedService, idle: IdleTimes, *, in_ipvs: bool) -> None:
         self._built = built
@@ -223,16 +202,27 @@ class _ServiceChains:
         self._size = service.vs.max_connections
         self._has_flows = service.has(Protocol.UDP) and not service.is_tracked
         self._number = rule.next_number(1, service.number)
-        self._room_for_unproven = _room_for_unproven(service)
         self._add_sets()
-        self.prove = self._add_chain("prove", self._proving()) if service.is_proxied else ""
-        self.answered = self._add_chain("answered", self._answering()) if self._room_for_unproven else ""
         self.ended = ""
         if self._size and service.has(Protocol.TCP):
             self._freed = self._add_chain("freed", [self._note_churn()])
             self.ended = self._add_chain("ended", map(self._end_by_reply, service.families))
-        self.admit = self._add_chain("admit", self._admission())
+        self._accept = ACCEPT
+        if service.is_proxied:
+            self._add_chains_behind_proxy()
+        else:
+            self.admit = self._add_chain("admit", [*self._exemption(), *self._admission()])
+            self.follow = self._add_chain("follow", self._following())
+
+    def _add_chains_behind_proxy(self) -> None:
+        self._accept = rule.jump(self._add_chain("paid", self._after_payment()))
+        self._pay = rule.jump(self._add_chain("pay", self._admission()))
+        self.prove = self._add_chain("prove", self._proving())
+        self.admit = self._add_chain("admit", [*self._exemption(), *self._deferral(), self._pay])
         self.follow = self._add_chain("follow", self._following())
+        is_first = rule.of_protocol(Protocol.TCP) + IS_FIRST
+        others = rule.jump(self.follow) if self._in_ipvs else ACCEPT
+        self.from_proxy = self._add_chain("from_proxy", [is_first + self._pay, others])
 
     def _add_chain(self, word: str, rules: Iterable[bytes]) -> str:
         name = f"{word}_{self._service.number}"
@@ -243,9 +233,11 @@ class _ServiceChains:
         for family in self._service.families:
             ends = rule.ENDS[family]
             if self._size:
-                self._built.sets[self._open(family)] = _places(family, self._size)
-            if self._room_for_unproven:
-                self._built.sets[self._unproven(family)] = _places(family, self._room_for_unproven)
+                self._built.sets[self._open(family)] = Set(
+                    ends, flags=EXPIRING, size=self._size, sweep_interval=_sweep_interval(self._size)
+                )
+            if self._service.is_proxied:
+                self._built.sets[_unproven(family)] = Set(ends, flags=EXPIRING)
             if self._has_flows:
                 self._built.sets[self._flows(family)] = Set(ends, flags=EXPIRING, size=MAX_FLOWS)
 
@@ -255,27 +247,29 @@ class _ServiceChains:
     def _flows(self, family: Family) -> str:
         return flow_set(self._service, family, self._idle)
 
-    def _unproven(self, family: Family) -> str:
-        return f"unproven{DIGIT[family]}_{self._service.number}_{self._room_for_unproven}"
-
     def _proving(self) -> Iterator[bytes]:
-        """Ends that come again as a new connection get a cookie: they would use the rate a second time."""
         yield IS_KNOWN + ACCEPT
-        for family in self._service.families if self._room_for_unproven else ():
-            ends = rule.load(*rule.ENDS[family])
-            is_new = ends + rule.is_not_in(self._unproven(family))
-            take = ends + rule.keep_in(self._unproven(family), HALF_OPEN_TIME)
-            shorten = ends + rule.keep_in(self._unproven(family), ANSWER_TIME)
-            yield rule.only(family, Protocol.TCP) + is_new + take + shorten + ACCEPT
-        yield rule.set_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT
+        for name in (DROPPING, CROWDED):
+            yield self._number + rule.is_in(name) + rule.set_number(rule.CONNECTION_MARK, PROXIED)
+        yield ACCEPT
 
-    def _answering(self) -> Iterator[bytes]:
-        """A silent server is no reason for cookies: the proxy would not repeat its SYN, as a client does."""
+    def _deferral(self) -> Iterator[bytes]:
         for family in self._service.families:
-            ends = _load_ends_of_reply(family)
-            is_unproven = IS_KNOWN + ends + rule.is_in(self._unproven(family))
-            prolong = ends + rule.keep_in(self._unproven(family), HALF_OPEN_TIME)
-            yield rule.only(family, Protocol.TCP) + is_unproven + prolong
+            note = rule.load(*rule.ENDS[family]) + rule.keep_in(_unproven(family), UNPROVEN_TIME)
+            yield rule.only(family, Protocol.TCP) + note + ACCEPT
+
+    def _pay_when_proven(self, family: Family) -> bytes:
+        is_open = rule.only(family, Protocol.TCP) + rule.tcp_flags(0, FIN | RST) + IS_ESTABLISHED
+        return is_open + rule.load(*rule.ENDS[family]) + rule.is_in(_unproven(family)) + self._pay
+
+    def _after_payment(self) -> Iterator[bytes]:
+        for family in self._service.families:
+            tcp = rule.only(family, Protocol.TCP)
+            ends = rule.load(*rule.ENDS[family])
+            yield tcp + ends + rule.delete_from(_unproven(family))
+            if self._size:
+                yield tcp + IS_ESTABLISHED + ends + rule.keep_in(self._open(family), self._idle.tcp)
+        yield ACCEPT
 
     def _note_churn(self) -> bytes:
         """Half of UNSWEPT_SHARE may close at once, and the other half in the time until a place is free."""
@@ -289,15 +283,19 @@ class _ServiceChains:
         return has_place + ends + rule.delete_from(self._open(family)) + rule.jump(self._freed)
 
     def _count_drop(self, keyword: str) -> bytes:
-        return self._number + rule.count_in(COUNTERS[keyword]) + DROP
+        note = self._number + rule.keep_in(DROPPING, FULL_TIME) if self._service.is_proxied else b""
+        return note + self._number + rule.count_in(COUNTERS[keyword]) + DROP
 
-    def _admission(self) -> Iterator[bytes]:
+    def _exemption(self) -> Iterator[bytes]:
         service = self._service
         if service.has(Protocol.TCP) and not self._in_ipvs:
             # The dataplane resets the rest of a connection that it does not know.
             yield rule.of_protocol(Protocol.TCP) + rule.tcp_flags(SYN, SYN | ACK, equal=False) + ACCEPT
         elif service.has(Protocol.TCP) and service.is_tracked:
             yield IS_KNOWN + ACCEPT  # a repeated SYN, which the SYN proxy lets pass too
+
+    def _admission(self) -> Iterator[bytes]:
+        service = self._service
         if rate := service.vs.max_connection_rate:
             yield rule.over_rate(rate, max(MIN_BURST, rate)) + self._count_drop("max_connection_rate")
         for family in service.families:
@@ -306,7 +304,7 @@ class _ServiceChains:
                 # An element keeps its first timeout, and nft(8) cannot load one that expires later than that.
                 take = ends + rule.keep_in(self._open(family), self._idle.tcp)
                 shorten = ends + rule.keep_in(self._open(family), min(HALF_OPEN_TIME, self._idle.tcp))
-                yield rule.only(family, Protocol.TCP) + take + shorten + ACCEPT
+                yield rule.only(family, Protocol.TCP) + take + shorten + self._accept
             if service.has(Protocol.UDP):
                 yield (
                     rule.only(family, Protocol.UDP)
@@ -315,12 +313,12 @@ class _ServiceChains:
                     + ACCEPT
                 )
         if not self._size:
-            yield ACCEPT
+            yield self._accept
             return
         yield self._number + rule.keep_in(LATELY_FULL, FULL_TIME)
         if service.has(Protocol.TCP):
             is_in_doubt = self._number + rule.is_in(CHURNING) + self._number + rule.is_not_in(CROWDED)
-            yield is_in_doubt + ACCEPT
+            yield is_in_doubt + self._accept
         yield self._count_drop("max_connections")
 
     def _take_udp(self, family: Family) -> bytes:
@@ -340,9 +338,8 @@ class _ServiceChains:
         if service.has(Protocol.TCP):
             if self._in_ipvs:
                 yield rule.of_protocol(Protocol.TCP) + rule.tcp_flags(SYN, SYN | RST) + rule.jump(self.admit)
-            for family in service.families if self._room_for_unproven else ():
-                is_proven = rule.only(family, Protocol.TCP) + IS_ESTABLISHED
-                yield is_proven + rule.load(*rule.ENDS[family]) + rule.delete_from(self._unproven(family))
+            if service.is_proxied:
+                yield from map(self._pay_when_proven, service.families)
             for family in service.families if self._size else ():
                 yield from self._follow_tcp(family)
         if service.has(Protocol.UDP):
@@ -377,4 +374,6 @@ class _ServiceChains:
             yield is_open + ACCEPT
 
     def _end_by_reply(self, family: Family) -> bytes:
-        return rule.only(family, Protocol.TCP) + self._free(family, _load_ends_of_reply(family))
+        source, source_port, destination, destination_port = rule.ENDS[family]
+        of_client = rule.load(destination, destination_port, source, source_port)
+        return rule.only(family, Protocol.TCP) + self._free(family, of_client)

@@ -149,6 +149,8 @@ class Player:
     async def _power_loss(self):
         self._leave(staying=self._size - LATECOMERS)
         await asyncio.sleep(0.5)
+        self._route = self._route[:1]  # with ECMP, chance would decide how many meet the silent server
+        await self._site.route(self._twin, self._route)
         self._mortal.lose_power()
         async with asyncio.TaskGroup() as latecomers:
             for _ in range(LATECOMERS):
