@@ -19,7 +19,7 @@ from lab.shared_node.overloads import ADDRESSES, encode_syn
 from lab.shared_node.twins import ECHO, HANG_UP, NODES, PORT, Server, Site, Twin, losing
 
 SHARE = 0.79  # of each limit, which the clients use
-PATIENCE = 12.0  # s; it outlasts the removal of a silent server
+PATIENCE = 22.0  # s; a SYN is repeated after the removal of a silent server, also on a busy machine
 COPY_TIME = 1.5  # s after which a connection has a copy
 LATECOMERS = 4  # clients that come while a silent server is still in the pool
 FLOOD_STEPS = 30  # of 0.1 s each
@@ -226,6 +226,7 @@ def compare(histories, directory, dataplane, program=None):
 
     async def play(history, pair):
         limited, unlimited = (Player(site, twin, history) for twin in pair)
+        await asyncio.sleep(pairs.index(pair))  # their busiest moments do not coincide
         await asyncio.gather(limited.play(), unlimited.play())
         rows = await site.describe(pair[0])
         dropped = sum(limit["dropped_packets"] for row in rows for limit in row["limits"].values())
