@@ -14,6 +14,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.problem import Problem
 
 if TYPE_CHECKING:
+    from keepalive_py.config.pool_change import PoolChange
     from keepalive_py.health.events import Event
 
 __all__ = ["Component"]
@@ -27,6 +28,10 @@ class Component:
 
     Between `prepare` and `configure`, services and table belong to neither configuration. A component that
     judges them keeps its last verdict meanwhile.
+
+    A change of pools is no reload: it calls `prepare_pools`, changes the table, and calls `follow_pools`.
+    A component needs them if it derives anything from real servers. They can come every second, so they leave
+    the state and the timers of all other services alone.
     """
 
     name: ClassVar[str]
@@ -59,6 +64,12 @@ class Component:
 
     async def configure(self, config: Config) -> None:
         """Start, change or become idle, as `config` says. Its table is in IPVS."""
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        """Get ready for other real servers, before they are checked or in the table."""
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        """Continue with other real servers. The table has followed them."""
 
     def on_events(self, events: Sequence[Event]) -> None:
         """React to changes of health, of the table or of other components."""

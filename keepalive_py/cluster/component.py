@@ -10,6 +10,7 @@ from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import Cluster, cluster_of
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.health.events import Event
 from keepalive_py.problem import Problem
 
@@ -42,6 +43,9 @@ class ClusterComponent(Component):
     async def configure(self, config: Config) -> None:
         if self.membership is not None:
             self.membership.on_configured()
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        self.on_events(())
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self.membership is not None:

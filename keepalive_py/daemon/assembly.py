@@ -282,7 +282,6 @@ class Assembly:
             control,  # last: webhooks report what the others do
         ]
         self.components.add(*components)
-        self._pools.unconcerned = (*basic.components(), cluster, control)
 
     async def wait_for_dataplane(
         self, stopping: asyncio.Event, show: Callable[[str], None], *, keep_table: bool

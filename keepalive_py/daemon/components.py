@@ -25,6 +25,7 @@ from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.component import VrrpComponent
 
 if TYPE_CHECKING:
+    from keepalive_py.config.pool_change import PoolChange
     from keepalive_py.health.events import Event
 
 __all__ = ["BasicParts", "Components"]
@@ -94,15 +95,34 @@ class Components:
     ) -> None:
         """Hold an exception as a problem until the same step succeeds. Only a reload repeats the step,
         because components rely on the order of the steps."""
-        problems = []
         try:
             await apply(config)
         except Exception as error:
-            log.traceback_of(name, error)
-            what, evidence = "it has not taken the configuration", f"{step}: {evidence_of(error)}"
-            remedy = "see the log, and reload"
-            problems = [Problem("component_failed", what, name, evidence, remedy, Severity.CRITICAL)]
-        self._keeper.hold((name, step), problems)
+            self._hold_failure(name, step, error)
+        else:
+            self._keeper.hold((name, step), [])
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        for component in self:
+            try:
+                await component.prepare_pools(change)
+            except Exception as error:  # the next change does not make up for it, and a reload does
+                self._hold_failure(component.name, "prepare", error)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        for component in self:
+            try:
+                await component.follow_pools(change)
+            except Exception as error:
+                self._hold_failure(component.name, "configure", error)
+
+    def _hold_failure(self, name: str, step: str, error: Exception) -> None:
+        log.traceback_of(name, error)
+        what = "it has not taken the configuration"
+        evidence = f"{step}: {evidence_of(error)}"
+        remedy = "see the log, and reload"
+        problem = Problem("component_failed", what, name, evidence, remedy, Severity.CRITICAL)
+        self._keeper.hold((name, step), [problem])
 
     def on_events(self, events: Sequence[Event]) -> None:
         """Pass the events together, because a component may look at all services for each call.

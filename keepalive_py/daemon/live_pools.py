@@ -1,7 +1,7 @@
 """Carries out what the rosters of `pools` decide: the one path by which servers come and go without a reload.
 
 A start, a reload, a registration, an answer of DNS and the passing of time are all only reasons to review
-rosters. Each review gives the configuration that is to run, and the load balancer moves to it as at a reload.
+rosters. Each review gives the configuration that is to run, and `Reloader.change_pools` moves to it.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import ClassVar, Final
 
@@ -18,8 +18,8 @@ from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.overrides.remaining import count_of_server
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reloader import Reloader
@@ -77,8 +77,6 @@ class LivePools(Component):
         state: StateDirectory,
         open_resolver: Callable[[], Awaitable[Resolver]],
     ) -> None:
-        # The components that do not depend on real servers, and would take a change of them for a reload.
-        self.unconcerned: Collection[Component] = ()
         self._reloader = reloader
         self._balancer = balancer
         self._state = state
@@ -169,6 +167,12 @@ class LivePools(Component):
 
     async def configure(self, config: Config) -> None:
         await self._followers.follow(self._subscribers)
+        self._review_soon()
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        self._review_soon()
+
+    def _review_soon(self) -> None:
         if not self._tasks and (self._rosters.by_key or self._saved):
             self._tasks.append(start_task(self._run(), self.name))
             self._tasks.append(start_task(self._keep_saved(), "saved pools"))
@@ -210,22 +214,11 @@ class LivePools(Component):
         keys = [key for key, roster in rosters.items() if roster.is_moving or key in self._with_news]
         await self._review(keys, await self._read_counters(keys))
         effective = self._rosters.effective()
-        running = self._reloader.running.config
-        if effective.virtual_servers != running.virtual_servers:
-            await self._change_servers(effective)
+        running = self._reloader.running
+        if effective.virtual_servers != running.config.virtual_servers:
+            await self._reloader.change_pools(running.loaded, effective)
         self._condition.set(self._find_problems())
         self._is_unsaved.set()
-
-    async def _change_servers(self, config: Config) -> None:
-        """Run the same configuration with other servers. This is no reload, and is not counted as one."""
-        running = self._reloader.running
-        concerned = Components(*(part for part in self._reloader.components if part not in self.unconcerned))
-        await concerned.prepare(config)
-        try:
-            await self._balancer.move_to(running.loaded, config, is_pool_change=True)
-            await self._balancer.writer.wait_synced()
-        finally:
-            await concerned.configure(running.config)
 
     async def _read_counters(self, keys: Iterable[str]) -> Counters:
         """Return the counters of the table if a drain depends on them, and {} if they are unknown."""

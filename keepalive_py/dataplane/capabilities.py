@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of
 from keepalive_py.dataplane.access.policy import Policies
@@ -305,6 +307,15 @@ class Capabilities(Component):
         self._config = config
         self._condition.set(problem for feature in asked for problem in self._problems_of(feature))
 
+    async def prepare_pools(self, change: PoolChange) -> None:
+        self._config = change.config
+        asked = [feature for feature in FEATURES if not _is_reported_by_writer(feature)]
+        altered = [feature for feature in asked if change.alters(partial(_places_of, feature))]
+        for feature in altered:
+            self._lacks[feature.name] = await self._find_lack(feature, change.config)
+        if altered:
+            self._condition.set(problem for feature in asked for problem in self._problems_of(feature))
+
     def _problems_of(self, feature: Feature) -> list[Problem]:
         lack = self.lack(feature)
         is_useless = feature.serves is not None and self.lack(feature.serves)
@@ -326,6 +337,10 @@ class Capabilities(Component):
                 if evidence is not None:
                     self._present.add(facility)
         return ""
+
+
+def _places_of(feature: Feature, config: Config) -> list[str]:
+    return list(feature.places(config))
 
 
 def _is_used(feature: Feature, config: Config) -> bool:

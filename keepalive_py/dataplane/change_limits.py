@@ -11,6 +11,7 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane import DPVS, agent_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.decision import Decision
@@ -63,6 +64,9 @@ class ChangeLimits(Component):
 
     async def prepare(self, config: Config) -> None:
         self._config = config
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        self._config = change.config
 
     async def reload_deviations(self, config: Config) -> list[str]:
         if self._dataplane != DPVS:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
@@ -88,7 +89,7 @@ class Diagnosis(Component):
         self._found: defaultdict[str, Condition] = defaultdict(Condition)  # by the look that found them
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
-        self._is_new = True  # the configuration, since they were judged
+        self._judged: Config | None = None  # under these conditions
         self._dpvs: DpvsWatch | None = None
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
@@ -108,9 +109,11 @@ class Diagnosis(Component):
     async def configure(self, config: Config) -> None:
         """Know the obstacles before the announcer and VRRP take addresses."""
         await self.close(keep_table=True)
-        # What was found stays until all virtual servers were examined again.
-        self._config, self._next_batch = config, 0
-        self._inspected = {EARLIER: [each for batch in self._inspected.values() for each in batch]}
+        if PoolChange.between(self._config, config) is None:  # otherwise the batches have the same services
+            # What was found stays until all virtual servers were examined again.
+            self._next_batch = 0
+            self._inspected = {EARLIER: [each for batch in self._inspected.values() for each in batch]}
+        self._config = config
         self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
         if not config.virtual_servers or not (is_kernel or self._dataplane.name == "dpvs" or self._missing):
@@ -120,7 +123,7 @@ class Diagnosis(Component):
             self._node.set_fitness(Fitness())
             return
         self._families = blockers.translated_families(config) if is_kernel else set()
-        self._is_new = True
+        self._judged = None
         await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
         if self._dataplane.name == "dpvs":
             is_first = self._dpvs is None  # its process must be known before an address depends on it
@@ -129,8 +132,16 @@ class Diagnosis(Component):
         if is_kernel:
             await self._repeat("connections", self._watch_connections, INTERVAL)
             await self._repeat(
-                "network", self._inspect, INSPECTION_INTERVAL, waits=bool(self._inspected[EARLIER])
+                "network", self._inspect, INSPECTION_INTERVAL, waits=any(self._inspected.values())
             )
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        """The looks go on where they are, and meet the new servers in their turn."""
+        self._config = change.config
+        self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
+        if self._dataplane.name in KERNEL_DATAPLANES and change.alters(blockers.translated_families):
+            self._families = blockers.translated_families(change.config)
+            await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
 
     async def release(self, *, keep_table: bool) -> None:
         await self.close(keep_table=keep_table)
@@ -220,11 +231,12 @@ class Diagnosis(Component):
         if conditions != Conditions():
             conditions = replace(conditions, programs=(await self._in_thread(local_programs))[0])
         before = self._conditions
-        if conditions == before and not self._is_new:
+        config = self._config
+        if conditions == before and config is self._judged:
             return 0.0
         problems, fitness = list[Problem](), Fitness()
         if conditions != Conditions():
-            config, marks = self._config, self._source.fwmarks()
+            marks = self._source.fwmarks()
             (problems, fitness), _ = await self._in_thread(
                 lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
             )
@@ -237,7 +249,8 @@ class Diagnosis(Component):
             problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
         if before is not None and before.forwarding_off - off and conditions.refusals:
             self._writer.schedule_read()  # local addresses were refused meanwhile
-        self._conditions, self._is_new = conditions, False
+        self._conditions = conditions
+        self._judged = config
         self._set_problems("forwarding", problems)
         self._node.set_fitness(fitness)
         return 0.0

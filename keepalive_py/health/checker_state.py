@@ -220,6 +220,11 @@ class CheckerState:
             self.successes = self.successes + 1 if check_input is CheckInput.RISING else 0
         return Transition(rule.change, delay(self.config, rule.wait), was_up, had_run, attempt)
 
+    @property
+    def is_removed(self) -> bool:
+        """Whether the check, its server or its service is no longer configured."""
+        return self.server is None or self.server.service is None
+
     def adopt(self, config: CheckConfig) -> None:
         """Continue with a changed configuration of the same check."""
         self.config, self.saved_name = config, ""

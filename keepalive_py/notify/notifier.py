@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.build import scripts_of
 from keepalive_py.config.model import Config, GlobalDefs, NotifyFifo
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.messages import event_messages
 from keepalive_py.notify.fifo import Fifo, FifoError
@@ -69,7 +70,6 @@ class Notifier(Component):
         has_other_user = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
         self.mailer.configure(self.settings.mail)
-        self.scripts.failures.retain(scripts_of(config, None))
         configured = self._configured_fifos()
         for settings in list(self.fifos):
             if settings not in configured or (has_other_user and settings.script):
@@ -80,6 +80,14 @@ class Notifier(Component):
             else:
                 open_fifo = partial(self._open_fifo, settings)
                 self.fifos[settings] = KeptFifo(settings, open_fifo, self.launch, self.objection)
+        await self._review_scripts(config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.alters(lambda config: set(scripts_of(config))):
+            await self._review_scripts(change.config)
+
+    async def _review_scripts(self, config: Config) -> None:
+        self.scripts.failures.retain(scripts_of(config, None))
         with contextlib.suppress(disk.DiskStalled):  # the earlier findings stay
             self._needs.set(await disk.run_reader(lambda: list(self._unmet_needs(config))))
 

@@ -10,6 +10,7 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.pool_change import PoolChange, have_same_settings
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capabilities
 from keepalive_py.health.events import Event
@@ -69,6 +70,7 @@ class Observer(Component):
         self._readings = Condition()
         self._watch = Watch(self._source, pools, self._rules.wake)
         self._config = Config()
+        self._blocks: dict[ServiceState, VirtualServer] = {}  # from which the members were made
         self.totals = Totals(self._config, Members())
         self._released: set[tuple[Way, bytes]] = set()
         self._alone: set[ServerState] | None = None  # from which `_released` was computed
@@ -87,23 +89,45 @@ class Observer(Component):
             self._watch = Watch(self._source, self._pools, self._rules.wake)
         await self._readings.pause()
         members = await asyncio.to_thread(Members, services)
-        lost = self.totals.lost
-        self._watch.configure(members, sees_all_answers=session_replication_of(config.extensions) is None)
+        unchanged = self._find_unchanged(config, services)
+        if len(unchanged) == len(services) == len(self._watch.members.services):
+            self._watch.change_members(members)
+            self.totals.change_members(members, ())
+        else:
+            sees_all_answers = session_replication_of(config.extensions) is None
+            self._watch.configure(members, sees_all_answers=sees_all_answers, unchanged=unchanged)
+            lost = self.totals.lost
+            self.totals = Totals(config, members)
+            self.totals.lost = {service: lost[service] for service in services if service in lost}
         self._config = config
-        self.totals = Totals(config, members)
+        self._blocks = {service: service.vs for service in services}
         self._alone = None
-        self.totals.lost = {service: lost[service] for service in services if service in lost}
-        what = "the clients of tunnels with remcsum cannot be observed"
-        remedy = "use csum or nocsum"
-        self._unobservable = [
-            Problem(UNOBSERVED.kind, what, vs_name(service.vs), remedy=remedy)
-            for service in services
-            if not all(map(is_observable, service.vs.real_servers))
-        ]
+        self._unobservable = _find_unobservable(config)
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)
         self._readings.start(self._read, UNOBSERVED, every=lambda: self._read_pause)
+
+    def _find_unchanged(self, config: Config, services: Sequence[ServiceState]) -> set[ServiceState]:
+        if not have_same_settings(self._config, config):
+            return set()
+        return {service for service in services if self._blocks.get(service) == service.vs}
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        """A service that is not observed matters too: it may share a server with one that is."""
+        if not self._watch.members.services:
+            return
+        services = self._pools.services()
+        changed = [services[index] for index in change.indexes if services[index] in self._blocks]
+        members = self._watch.members.after_change({service: self._blocks[service] for service in changed})
+        self._watch.change_members(members)
+        self.totals.change_members(members, changed)
+        self._config = change.config
+        self._blocks.update((service, service.vs) for service in changed)
+        self._alone = None
+        if change.alters(_find_unobservable):
+            self._unobservable = _find_unobservable(change.config)
+        self._rules.wake()
 
     async def release(self, *, keep_table: bool) -> None:
         if self._watch.members.services:
@@ -111,6 +135,7 @@ class Observer(Component):
                 await condition.end()
             await self._watch.close()
             await self._source.close()
+            self._blocks = {}
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self._watch.members.services and self._find_alone() != self._alone:
@@ -181,6 +206,15 @@ class Observer(Component):
                 what = "SYNs arrive and reach no server"
                 evidence = f"{sent} of the last {arrived} left this node"
                 yield Problem("syns_lost", what, vs_name(service.vs), evidence, "run keepalive-ctl doctor")
+
+
+def _find_unobservable(config: Config) -> list[Problem]:
+    what = "the clients of tunnels with remcsum cannot be observed"
+    return [
+        Problem(UNOBSERVED.kind, what, vs_name(vs), remedy="use csum or nocsum")
+        for vs in config.virtual_servers
+        if vs.observe_clients and not all(map(is_observable, vs.real_servers))
+    ]
 
 
 def _place(service: ServiceState, server: ServerState) -> str:

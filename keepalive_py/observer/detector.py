@@ -45,7 +45,7 @@ from __future__ import annotations
 import enum
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.model import RealServer
@@ -236,16 +236,20 @@ class FailureDetector:
 
     # ------------------------------------------------------------ what the caller reports
 
-    def configure(self, step: Step, members: Members, *, resumes: bool = True) -> None:
+    def configure(
+        self, step: Step, members: Members, *, resumes: bool = True, unchanged: Container[ServiceState] = ()
+    ) -> None:
         """Continue with these servers. The caller has ended all probes.
 
-        If the detector `resumes`, a failed first probe still counts, but another server has to pass anew."""
+        If the detector `resumes`, a failed first probe still counts, but another server has to pass anew.
+        The servers of `unchanged` services keep their pauses."""
         self.members = members
         self._forget_removed_servers(step.now)
         self._active = {}
         for target, state in self._states.items():
             state.probed_at = -math.inf
-            if state.stage is Stage.PAUSED:  # the new file may mend the cause
+            is_changed = any(service not in unchanged for service, _ in members.of(target))
+            if state.stage is Stage.PAUSED and is_changed:  # the new file may mend the cause
                 state.ejection_ends_at = min(state.ejection_ends_at, step.now + FIRST_PAUSE)
             if state.stage in EJECTING_STAGES:
                 self._active[target] = set()
@@ -255,6 +259,15 @@ class FailureDetector:
             else:
                 state.advance(Trigger.CLEARED)
                 state.fault = None
+        self._readmit_unobserved_servers(step)
+
+    def change_members(self, step: Step, members: Members) -> None:
+        """Continue after servers have joined or left. The others keep their stages, probes and pauses."""
+        # A target that has moved to another pool may have missed the result of a probe in between.
+        self._states = {target: state for target, state in self._states.items() if self.members.of(target)}
+        self.members = members
+        self._forget_removed_servers(step.now)
+        self._active = {target: others for target, others in self._active.items() if target in self._states}
         self._readmit_unobserved_servers(step)
 
     def on_poll(self, step: Step, waiting: Mapping[Target, float]) -> None:

@@ -50,6 +50,7 @@ class KernelSource(Sockets):
         self._base = Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
         self._exempt: list[ServiceKey] = []
+        self._observed: list[ServiceKey] = []
         self._table = KeptTable(keeper, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
@@ -64,6 +65,10 @@ class KernelSource(Sockets):
         if members is not self._members:
             blocks = [service.vs for service in members.services]
             with short_switch_interval():
+                if members.services is not self._members.services:  # otherwise only pools have changed
+                    self._observed = await asyncio.to_thread(
+                        lambda: [key for vs in blocks for key in service_keys(vs, config)]
+                    )
                 self._base, self._exempt = await asyncio.to_thread(
                     self._build, config, blocks, members.by_way
                 )
@@ -100,8 +105,7 @@ class KernelSource(Sockets):
         )
         exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
         of_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
-        observed = (key for vs in blocks for key in service_keys(vs, config))
-        return rules.table(servers, observed, options, of_tcp), of_tcp
+        return rules.table(servers, self._observed, options, of_tcp), of_tcp
 
     async def waiting(self) -> dict[Target, float]:
         await asyncio.sleep(self._pause)

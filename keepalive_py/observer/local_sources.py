@@ -10,6 +10,7 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, family_of
 from keepalive_py.problem import Problem
@@ -45,6 +46,10 @@ class LocalSources(Component):
             return [replace(self._missing, where=str(each)) for each in addresses if not _is_present(each)]
 
         await (self._condition.keep(look, MISSING, every=INTERVAL) if addresses else self._condition.end())
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.alters(lambda config: set(_sources(config))):
+            await self.configure(change.config)
 
     async def release(self, *, keep_table: bool) -> None:
         await self._condition.end()

@@ -23,7 +23,8 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.keywords.clients import DIRECT, path_to, relayed_checks
-from keepalive_py.config.model import Config, RealServer
+from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane import DPVS, IPVS
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
@@ -99,6 +100,14 @@ class Relay(Component):
 
     async def configure(self, config: Config) -> None:
         await self._follow(config, {}, set())
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        if change.concerns(_may_be_relayed):
+            await self.prepare(change.config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.concerns(_may_be_relayed):
+            await self.configure(change.config)
 
     async def _follow(self, config: Config, routes: dict[bytes, Route], servers: set[Address]) -> None:
         routes = dict(routes)
@@ -219,6 +228,11 @@ class Relay(Component):
                 self._announced.clear()
             self._announced[route.server + port] = route
             route.was_announced = True
+
+
+def _may_be_relayed(vs: VirtualServer) -> bool:
+    is_wanted = vs.observe_clients or vs.check_via_service
+    return is_wanted and any(rs.forwarding in DIRECT for rs in vs.real_servers)
 
 
 def _table(servers: Collection[Address], mark: int, number: int) -> Objects:

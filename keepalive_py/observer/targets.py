@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from functools import cache
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache, cached_property
 from ipaddress import ip_address
 from typing import NamedTuple
 
@@ -115,12 +115,43 @@ class Members:
         self.services = [service for service in services if service.vs.observe_clients]
         self.by_way: dict[Way, dict[bytes, tuple[ServerState, ...]]] = {}
         for service in self.services:
-            for server in service.servers:
-                if not is_observable(server.rs):
-                    continue
-                for way, name in set(names_of(service, server.rs)):
-                    names = self.by_way.setdefault(way, {})
-                    names[name] = (*names.get(name, ()), server)
+            self._add(service)
+
+    def _add(self, service: ServiceState) -> None:
+        for server in service.servers:
+            if not is_observable(server.rs):
+                continue
+            for way, name in set(names_of(service, server.rs)):
+                names = self.by_way.setdefault(way, {})
+                names[name] = (*names.get(name, ()), server)
+
+    def after_change(self, former: Mapping[ServiceState, VirtualServer]) -> Members:
+        """Return the members after these services have replaced the servers of their `former` blocks. It is a
+        copy, because threads read this one."""
+        members = Members()
+        members.services = self.services
+        members.by_way = {way: names.copy() for way, names in self.by_way.items()}
+        for service, vs in former.items():
+            for way, name in {entry for rs in vs.real_servers for entry in names_of(service, rs)}:
+                names = members.by_way.get(way, {})
+                others = tuple(
+                    server for server in names.pop(name, ()) if server.service not in (None, service)
+                )
+                if others:
+                    names[name] = others
+            members._add(service)
+        members.by_way = {way: names for way, names in members.by_way.items() if names}
+        return members
+
+    @cached_property
+    def _names_by_host(self) -> dict[Way, dict[bytes, list[bytes]]]:
+        index: dict[Way, dict[bytes, list[bytes]]] = {}
+        for way, names in self.by_way.items():
+            hosts = index[way] = {}
+            length = LENGTH[way.family]
+            for name in names:
+                hosts.setdefault(name[:length], []).append(name)
+        return index
 
     def of(self, target: Target) -> list[tuple[ServiceState, ServerState]]:
         names = self.by_way.get(target.way, {})
@@ -133,17 +164,17 @@ class Members:
         ]
 
     def hosts(self) -> set[bytes]:
-        return {name[: LENGTH[way.family]] for way, names in self.by_way.items() for name in names}
+        return set[bytes]().union(*self._names_by_host.values())
 
     def beside(self, target: Target) -> list[Target]:
         """Return the other targets of its host, as far as the file names their ports and addresses."""
         way = target.way
         host = target.host
         keys = set[bytes]()
-        for name, servers in self.by_way.get(way, {}).items():
-            if not name.startswith(host) or name == host:
+        for name in self._names_by_host.get(way, {}).get(host, ()):
+            if name == host:
                 continue
-            for server in servers:
+            for server in self.by_way[way][name]:
                 if server.service is not None and way.sees_answers:
                     keys.add(name)
                 elif server.service is not None and server.service.vs.endpoint is not None:

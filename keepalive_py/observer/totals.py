@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
@@ -38,6 +38,12 @@ class Totals:
         self.lost: dict[ServiceState, tuple[int, int]] = {}
         self._compared: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
+
+    def change_members(self, members: Members, changed: Iterable[ServiceState]) -> None:
+        """The sums of the `changed` services have other servers, so their comparison begins anew."""
+        self._members = members
+        for service in changed:
+            self._compared.pop(service, None)
 
     async def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
         """`barred` are the packets that access lists have dropped, by service."""

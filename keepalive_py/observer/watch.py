@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 import random
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import replace
@@ -61,11 +61,17 @@ class Watch:
     def members(self) -> Members:
         return self._detector.members
 
-    def configure(self, members: Members, *, sees_all_answers: bool) -> None:
+    def configure(
+        self, members: Members, *, sees_all_answers: bool, unchanged: Container[ServiceState] = ()
+    ) -> None:
         if not self.members.services:
             self._mover.start(self._move_clients, UNMOVED, is_due=False)
         self._detector.sees_all_answers = sees_all_answers
-        self._begin_again(members)
+        self._begin_again(members, unchanged=unchanged)
+
+    def change_members(self, members: Members) -> None:
+        with self._step() as step:
+            self._detector.change_members(step, members)
 
     async def close(self) -> None:
         await cancel_and_wait(self._prober.cancel())
@@ -96,10 +102,12 @@ class Watch:
             if server.is_usable
         ]
 
-    def _begin_again(self, members: Members, *, resumes: bool = True) -> None:
+    def _begin_again(
+        self, members: Members, *, resumes: bool = True, unchanged: Container[ServiceState] = ()
+    ) -> None:
         self._prober.cancel()
         with self._step() as step:
-            self._detector.configure(step, members, resumes=resumes)
+            self._detector.configure(step, members, resumes=resumes, unchanged=unchanged)
 
     def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
         if isinstance(verdict, Unknown):

@@ -235,6 +235,17 @@ def _options(vs: VirtualServer, holds: Collection[str]) -> ServiceOptions:
     return NO_OPTIONS if options == NO_OPTIONS else options
 
 
+def marked_servers(config: Config, marks: FwmarkAllocation = NO_MARKS) -> set[tuple[ServiceKey, Endpoint]]:
+    """Return the real servers of the services by firewall mark, each with its service."""
+    return {
+        (slot.service.key, rs.endpoint)
+        for vs in config.virtual_servers
+        for slot in slots(vs, config, marks)
+        if slot.service.key.endpoint is None
+        for rs in vs.real_servers
+    }
+
+
 def local_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:
     """Return the source addresses for FULLNAT: those of the local_address_group, with their interfaces."""
     has_fullnat = vs.local_address_group is not None and any(

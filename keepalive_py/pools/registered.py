@@ -41,7 +41,9 @@ class RegisteredServers:
         servers = []
         for server, pool in zip(vs.real_servers, pools, strict=True):
             servers.append(replace(server, source=REGISTERED + pool) if pool else server)
-        return replace(vs, real_servers=tuple(servers))
+        # More servers can register, so the present weights do not limit the quorum.
+        quorum, hysteresis = vs.written_quorum or (vs.quorum, vs.hysteresis)
+        return replace(vs, real_servers=tuple(servers), quorum=quorum, hysteresis=hysteresis)
 
     def _pool_of(self, server: RealServer) -> str:
         included = POOL_FILE.search(server.where.file) if server.where else None

@@ -24,6 +24,9 @@ class Rosters:
         self._services: dict[str, VirtualServer] = {}  # all of the written configuration
         # Those that the last reload has removed. If it is undone while DNS is down, their members are needed.
         self._removed: dict[str, Roster] = {}
+        # The last result of `pair_with`, and its argument.
+        self._paired: dict[str, ServiceState] = {}
+        self._paired_from: Sequence[ServiceState] = ()
 
     def configure(
         self, written: Config, registered: RegisteredServers | None, now: float, *, is_reload: bool
@@ -47,6 +50,7 @@ class Rosters:
         self.by_key = rosters
         self._written = written
         self._services = services
+        self._paired_from = ()
         return [key for key, roster in rosters.items() if roster is not before.get(key)]
 
     def _create(self, key: str, vs: VirtualServer, now: float, *, is_reload: bool) -> Roster | None:
@@ -91,11 +95,13 @@ class Rosters:
         return self.by_key.get(key)
 
     def pair_with(self, services: Sequence[ServiceState]) -> dict[str, ServiceState]:
-        """Return the running services by their keys, as far as they have a roster."""
+        """Return the running services by their keys. A list stands for the same ones until `configure`."""
         if not self.by_key:
             return {}
-        keys = keys_of(service.vs for service in services)
-        return {key: service for key, service in zip(keys, services, strict=True) if key in self.by_key}
+        if services is not self._paired_from:
+            self._paired = dict(zip(keys_of(service.vs for service in services), services, strict=True))
+            self._paired_from = services
+        return self._paired
 
     def effective(self) -> Config:
         """Return the configuration with the servers of all rosters."""

@@ -137,10 +137,10 @@ class Probes:
         now = self.engine.clock()
         return [checker for checker, each in self.subscriptions.items() if each.is_overdue(now)]
 
-    def forget_removed(self) -> None:
-        """End the subscriptions of checks that a reload has removed."""
-        for checker in list(self.subscriptions):
-            if checker.server is None or checker.server.service is None:
+    def forget_removed(self, among: Iterable[CheckerState] | None = None) -> None:
+        """End the subscriptions of checks that a reload or a pool has removed, `among` these or all."""
+        for checker in list(self.subscriptions) if among is None else among:
+            if checker.is_removed and checker in self.subscriptions:
                 self.engine.remove(self.subscriptions.pop(checker))
                 self._departing.discard(checker)
                 self._joined_at.pop(checker, None)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.probing import Engine
 from keepalive_py.system import late_imports
 
@@ -44,6 +45,14 @@ class PythonChecks(Component):
     async def configure(self, config: Config) -> None:
         if self._workers is not None:
             await self._workers.configure()
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        if change.concerns(lambda vs: vs.has_python_checks):
+            await self.prepare(change.config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.concerns(lambda vs: vs.has_python_checks):
+            await self.configure(change.config)
 
     async def close(self, *, keep_table: bool) -> None:
         if self._workers is not None:

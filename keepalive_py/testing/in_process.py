@@ -7,6 +7,7 @@ from pathlib import Path
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.daemon.control_backend import ControlBackend
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
@@ -100,6 +101,9 @@ class HostComponent(Component):
 
     async def prepare(self, config: Config) -> None:
         await self._host.provide(config)
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        await self._host.provide(change.config)
 
     def on_events(self, events: Sequence[Event]) -> None:
         self._host.environment.records.add_events(events)

@@ -310,3 +310,24 @@ async def test_a_server_that_registers_before_it_listens_does_not_wait_for_a_who
         await asyncio.sleep(0.5)
         server.listen()
         await until(lambda: weights(table) == {1: 1})
+
+
+@pytest.mark.parametrize("form", [INCLUDE, LOOP], ids=["include", "template"])
+async def test_registrations_are_no_reloads_and_leave_the_quorum_as_written(nodes, etcd, port, form):
+    text = SERVICE % (10, "quorum 2\n" + form % "shop")
+    node = await nodes.start("lvs1", text, is_template=form is LOOP, strict=False)
+    balancer = node.daemon.balancer
+    for number in (1, 2):
+        etcd.control("put", f"{KEYS}shop/127.0.0.{number}:{port}", "{}")
+    await until(lambda: pools(node) == [[1, 2]] and balancer.services[0].quorum_up)
+    etcd.control("del", f"{KEYS}shop/127.0.0.2:{port}")
+    await until(lambda: pools(node) == [[1]])
+    assert not balancer.services[0].quorum_up
+    assert balancer.statistics.reloads == 0
+
+
+async def test_a_template_can_make_a_service_depend_on_its_pool(nodes, etcd, port):
+    optional = "{% if registered.shop %}\n" + SERVICE % (11, LOOP % "shop") + "{% endif %}\n"
+    node = await nodes.start("lvs1", SERVICE % (10, LOOP % "shop") + optional, is_template=True, strict=False)
+    etcd.control("put", f"{KEYS}shop/127.0.0.1:{port}", "{}")
+    await until(lambda: pools(node) == [[1], [1]])

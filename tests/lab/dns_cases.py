@@ -1,12 +1,13 @@
 """Pools from DNS under real traffic. The importing module provides the fixture `farm`."""
 
 import contextlib
+import json
 import os
 
 import pytest
 
 from keepalive_py.lab.waiting import equal, eventually
-from lab.chain import PORT
+from lab.chain import PORT, VIP
 from lab.dns_farm import NEW, OLD, service
 from lab.name_servers import DNS_PORT, NAME, Dnsmasq, ScriptedNameServer
 
@@ -14,6 +15,7 @@ __all__ = [
     "names",
     "test_a_connection_that_outlasts_the_drain_timeout_is_ended",
     "test_a_rolling_replacement_costs_no_connection",
+    "test_changes_of_pools_end_where_a_start_would",
 ]
 
 CAUSES = ("SERVFAIL", "NXDOMAIN", "empty", "truncated", "timeout")
@@ -55,6 +57,55 @@ def test_a_connection_that_outlasts_the_drain_timeout_is_ended(farm, names):
     connection.send(b"?\n")
     with pytest.raises(ConnectionResetError):
         connection.recv(100)
+
+
+ALL_FEATURES = """
+global_defs {
+    redispatch
+    check_via_service
+}
+local_address_group bound {
+    10.200.0.7 lo
+}
+"""
+
+
+def node_state(farm):
+    """Return the rules, sets, addresses and problems of the node, without what packets have put there. The
+    tables of the dataplane number their services in the order of their arrival, and are left out."""
+    state = set(farm.problems())
+    for entry in json.loads(farm.node.output(["nft", "--json", "--stateless", "list", "ruleset"]))[
+        "nftables"
+    ]:
+        ((kind, fields),) = entry.items()
+        if fields.get("table") in ("keepalive_py", "keepalive_py_services"):
+            continue
+        place = (kind, fields.get("table"), fields.get("chain"), fields.get("name"), fields.get("comment"))
+        state.add(place)
+        if "timeout" not in fields.get("flags", ()):
+            state.update((*place, str(element)) for element in fields.get("elem", ()))
+    return state | set(farm.node.output(["ip", "-4", "-brief", "address"]).split())
+
+
+def test_changes_of_pools_end_where_a_start_would(farm, names):
+    """The pools begin empty, so all that depends on their servers has to come with the changes."""
+    settings = "delay_loop 1\ndrain_timeout 0.2\nmax_connections 100"
+    fullnat = service().replace("pool4", "bound")
+    nat = service(method="NAT").replace(f"{VIP[4]} 80", f"{VIP[4]} 81")
+    text = ALL_FEATURES + (fullnat + nat).replace("delay_loop 1", settings)
+    for address in OLD[:3]:
+        farm.open_port(address)
+    farm.run(text)
+    for listed in (OLD[:2], OLD[1:3]):
+        names.publish(listed, PORT)
+        equal(farm.states, dict.fromkeys(listed, "up"), within=30, what=farm.daemon.tail)
+    eventually(lambda: OLD[0] not in str(node_state(farm)), within=30, what="no trace of the former server")
+    equal(farm.problems, {}, within=30, what="a clean status")
+    after_changes = node_state(farm)
+    assert OLD[2] in str(after_changes)
+    farm.daemon.stop()
+    farm.run(text)  # with the saved servers
+    equal(lambda: node_state(farm) ^ after_changes, set(), within=30, what="the same state")
 
 
 def check_failures_of_dns(farm):

@@ -49,6 +49,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
+from keepalive_py.system import keeper as conditions
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.wire import probes
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
@@ -132,6 +133,34 @@ def connect(pair: Pair) -> None:
     for node in pair:
         node.start()
     eventually(lambda: all(node.status().is_copied for node in pair), within=TIMEOUT, what="copies")
+
+
+def test_other_pools_are_compared_without_a_new_connection(pair, monkeypatch):
+    first, second = pair
+    first.table.close()
+    second.start()
+    created = Mock(wraps=Replicator)
+    monkeypatch.setattr(worker, "Replicator", created)
+    messages = asyncio.Queue()
+    messages.put_nowait(first.settings)
+    serving = asyncio.run_coroutine_threadsafe(worker.serve(Mock(), messages), first.namespace.loop)
+
+    def differing():
+        problems = [
+            problem for node in pair for problem in node.namespace.call(conditions.current).problems()
+        ]
+        return {problem.where for problem in problems if problem.kind == "pools_differ"}
+
+    try:
+        eventually(lambda: second.status().is_copied, within=TIMEOUT, what="copies")
+        first.namespace.call(messages.put_nowait, replace(first.settings, pools=b"other"))
+        eventually(lambda: len(differing()) == 2, within=TIMEOUT, what="a problem on both members")
+        second.namespace.call(second.replicator.set_pools, b"other")
+        eventually(lambda: not differing(), within=TIMEOUT, what="the end of the problems")
+        assert created.call_count == 1
+    finally:
+        first.namespace.call(messages.put_nowait, None)
+        serving.result(TIMEOUT)
 
 
 def test_attempts_to_reach_a_dead_member_copy_nothing(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -631,7 +660,7 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
     def replication():
         channel = Mock()
         task = node.namespace.call(
-            asyncio.create_task, worker.replicate(channel, node.settings, Journal(), Mock())
+            asyncio.create_task, worker.replicate(channel, lambda: node.settings, Journal(), Mock())
         )
         eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
         yield
@@ -657,7 +686,7 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
     node.table.close()
     other.start()
     task = node.namespace.call(
-        asyncio.create_task, worker.replicate(channel, node.settings, Journal(), Mock())
+        asyncio.create_task, worker.replicate(channel, lambda: node.settings, Journal(), Mock())
     )
 
     def entry_after_a_packet():

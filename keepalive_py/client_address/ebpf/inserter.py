@@ -20,6 +20,7 @@ from keepalive_py.client_address.ebpf.counters import INSERT_COUNTERS, read_coun
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import TOA_INSERT, Capabilities
 from keepalive_py.errors import KeepaliveError
@@ -117,6 +118,14 @@ class OptionInserter(Component):
 
     def _was_attached(self) -> bool:
         return bool(self._state.load(FILE, lambda saved: typed(saved["attached"], bool)))
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        if self._dataplane in KERNEL_DATAPLANES and change.alters(fullnat_services):
+            await self.prepare(change.config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.alters(fullnat_services):
+            await self.configure(change.config)
 
     async def configure(self, config: Config) -> None:
         program = self._program

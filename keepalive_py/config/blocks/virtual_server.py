@@ -406,6 +406,8 @@ class VirtualServer(
     has_dns_pools: bool = field(default=False, init=False, compare=False, repr=False)
     # The members of its `dns_pool` blocks have taken their place among the real servers.
     is_filled_from_dns: bool = field(default=False, compare=False, repr=False)
+    # Quorum and hysteresis before they were lowered to the total weight. Registered servers restore them.
+    written_quorum: tuple[int, int] | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         found = any(each.IN_WORKER for rs in self.real_servers for each in rs.checks)

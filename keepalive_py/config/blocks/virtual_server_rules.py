@@ -307,9 +307,11 @@ def _resolve_quorum(draft: Draft) -> None:
         draft.report(
             "quorum",
             f"quorum {quorum} is above the total weight: {total} is used",
+            "a virtual server with registered servers keeps its quorum",
             field="quorum",
             severity=Severity.WARNING,
         )
+        values["written_quorum"] = (quorum, min(hysteresis, quorum - 1))
         quorum = total
     if hysteresis >= max(quorum, 1):
         hysteresis = max(quorum - 1, 0)

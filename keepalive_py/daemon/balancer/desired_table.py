@@ -52,6 +52,10 @@ class DesiredTable:
             return self.fwmarks
         return await asyncio.to_thread(allocate, config, self.fwmarks, dict(known))
 
+    def sharing_with(self, indexes: Iterable[int]) -> list[int]:
+        """Return these virtual servers, and those that share an IPVS service with them."""
+        return sorted({other for index in indexes for other in self._sharing[index]})
+
     def batches(self, indexes: Iterable[int] | None) -> Iterator[Table]:
         """Yield the IPVS services of these virtual servers, or of all (None).
 

@@ -32,10 +32,14 @@ class EventChecks(Component):
         await self.files.prepare(config)
 
     async def follow(self, checkers: Sequence[CheckerState], config: Config) -> None:
-        """Report to these checks from now on, and to no others."""
-        self._checkers = checkers
+        """Report to these checks from now on, and to the earlier ones that still exist."""
+        remaining = [checker for checker in self._checkers if not checker.is_removed]
+        self._checkers = list(dict.fromkeys((*checkers, *remaining)))
         await self.files.configure(config)
         await self.bfd.configure(config)
+
+    def has_removed(self) -> bool:
+        return any(checker.is_removed for checker in self._checkers)
 
     def status(self) -> Mapping[str, Any]:
         return {"bfd_packets_dropped": self.bfd.status()["dropped_packets"]}

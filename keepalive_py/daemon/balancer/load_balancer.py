@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from keepalive_py.config.blocks.reconcile import ForeignPolicy, reconcile_of
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.balancer.desired_table import DesiredTable
 from keepalive_py.daemon.balancer.event_checks import EventChecks
@@ -53,7 +54,7 @@ from keepalive_py.health.override import Override
 from keepalive_py.health.reload import reload as reload_health
 from keepalive_py.health.report import report
 from keepalive_py.health.service_state import ServerState, ServiceState
-from keepalive_py.health.twins import find_twins
+from keepalive_py.health.twins import Twins, find_twins
 from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -199,7 +200,64 @@ class LoadBalancer:
         Virtual servers that did not change stay as they are. The others move to the new configuration in
         batches, so that probes go on; the table waits until all have moved."""
         event_driven: list[CheckerState] = []
-        twins = find_twins(self.services, config)
+        move = self._mover(find_twins(self.services, config), event_driven, is_pool_change=is_pool_change)
+        async with self.writer.paused():
+            had_overrides = bool(self.overrides.overrides.by_key)
+            kept = find_unchanged(self.services, config.virtual_servers)
+            before = [service for service in self.services if service not in kept]
+            names = {vs_name(service.vs) for service in before}
+            checkers = [checker for service in before for checker in service.checkers()]
+            services = await move_services(config, before, kept, move)
+            fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
+            changed = [service for service in services if service not in kept]
+            has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
+            # No await up to `activate`: services and configuration must match.
+            self.running.replace(loaded, config)
+            self.activate(self.services if has_same_keys else services, fwmarks)
+        if had_overrides or self.overrides.overrides.by_key:  # they may have changed while the services moved
+            self._follow_overrides(changed)
+        self.probes.forget_removed(checkers)
+        self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
+        await self.event_checks.follow(event_driven, config)
+        self.health_store.mark_dirty(changed)
+        self.guards.forget(before)
+        self.guards.watch(changed)
+        if has_same_keys:
+            for service in changed:
+                self.writer.mark_dirty(self.index[service])
+        else:  # services may have to leave the table
+            self.writer.mark_all_dirty()
+        return changed
+
+    async def change_pools(self, loaded: LoadedConfig, change: PoolChange) -> None:
+        """Give some virtual servers other real servers, and look at no others. Returns when the table has
+        followed, or the dataplane refused it."""
+        changed = [self.services[index] for index in change.indexes]
+        checkers = [checker for service in changed for checker in service.checkers()]
+        related = [self.services[index] for index in self.desired.sharing_with(change.indexes)]
+        event_driven: list[CheckerState] = []
+        move = self._mover(find_twins(related, change.after), event_driven, is_pool_change=True)
+        async with self.writer.paused():
+            had_overrides = bool(self.overrides.overrides.by_key)
+            await move_services(change.after, changed, {}, move)
+            self.running.replace(loaded, change.config)
+            for index in change.indexes:
+                self.writer.mark_dirty(index)
+        if had_overrides or self.overrides.overrides.by_key:
+            self._follow_overrides(changed)
+        self.probes.forget_removed(checkers)
+        names = {vs_name(service.vs) for service in changed}
+        self.event_log.forget(removed_servers(self.event_log.changes, names, related))
+        if event_driven or self.event_checks.has_removed():
+            await self.event_checks.follow(event_driven, change.config)
+        self.health_store.mark_dirty(changed)
+        self.guards.watch(changed)
+        await self.writer.wait_written()
+
+    def _mover(
+        self, twins: Twins, event_driven: list[CheckerState], *, is_pool_change: bool
+    ) -> Callable[[list[ServiceState], Config], list[ServiceState]]:
+        """Return the `move` of `move_services`. It adds the checks without a probe to `event_driven`."""
 
         def move(old: list[ServiceState], part: Config) -> list[ServiceState]:
             services, events = reload_health(
@@ -216,32 +274,7 @@ class LoadBalancer:
             event_driven.extend(self.probes.configure(services))
             return services
 
-        async with self.writer.paused():
-            had_overrides = bool(self.overrides.overrides.by_key)
-            kept = find_unchanged(self.services, config.virtual_servers)
-            before = [service for service in self.services if service not in kept]
-            names = {vs_name(service.vs) for service in before}
-            services = await move_services(config, before, kept, move)
-            fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
-            changed = [service for service in services if service not in kept]
-            has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
-            # No await up to `activate`: services and configuration must match.
-            self.running.replace(loaded, config)
-            self.activate(self.services if has_same_keys else services, fwmarks)
-        if had_overrides or self.overrides.overrides.by_key:  # they may have changed while the services moved
-            self._follow_overrides(changed)
-        self.probes.forget_removed()
-        self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
-        await self.event_checks.follow(event_driven, config)
-        self.health_store.mark_dirty(changed)
-        self.guards.forget(before)
-        self.guards.watch(changed)
-        if has_same_keys:
-            for service in changed:
-                self.writer.mark_dirty(self.index[service])
-        else:  # services may have to leave the table
-            self.writer.mark_all_dirty()
-        return changed
+        return move
 
     async def stop(self, *, keep_table: bool) -> list[Event]:
         """End the checks and save their state, then empty the table. Returns the events of the removal."""

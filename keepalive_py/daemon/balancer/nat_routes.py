@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.net import Address, Family
@@ -60,6 +61,17 @@ class NatRoutes(Component):
             self._addresses = set()
             self._task = start_task(self._watch(config.global_defs.net_namespace_ipvs), "the routes of NAT")
         self._addresses = self._addresses | addresses
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if not self._is_needed:
+            return
+        before, _ = _compare((), change.before)
+        after, addresses = _compare(before, change.after)
+        if addresses:
+            await self.configure(change.config)
+        else:
+            self._translated -= before
+            self._translated |= after
 
     async def _watch(self, namespace: str | None) -> None:
         is_logged = False

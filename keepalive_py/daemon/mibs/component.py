@@ -13,6 +13,7 @@ from keepalive_py.config.blocks.global_defs.monitoring import SNMP_PARTS
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.mibs import rfc_objects as rfc
 from keepalive_py.daemon.mibs import traps
@@ -83,6 +84,9 @@ class SnmpComponent(Component):
             await self.close(keep_table=True)
             if parts:
                 self._agent = Subagent(socket, self._subtrees(counter_age))
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        self._expire()
 
     async def configure(self, config: Config) -> None:
         self._services = {}

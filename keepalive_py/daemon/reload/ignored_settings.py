@@ -10,6 +10,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.keywords.fullnat import LIMITED_KEYWORDS
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
@@ -35,13 +36,19 @@ class IgnoredSettings(Component):
         self._running = running
         self._options = options
         self._problems: list[Problem] = []
+        self._diagnostics: tuple[Diagnostic, ...] = ()
 
     async def configure(self, config: Config) -> None:
-        diagnostics = [each for one in self._running.loaded.diagnostics for each in one.omitted or (one,)]
+        self._diagnostics = self._running.loaded.diagnostics
+        diagnostics = [each for one in self._diagnostics for each in one.omitted or (one,)]
         self._problems = [*self._of_dataplane(config), *merged(_emptied(config))]
         for kind, codes in KINDS.items():
             self._problems += _problems(kind, (each for each in diagnostics if each.code in codes))
         self._problems += _problems("config_left_out", filter(_is_other_omission, diagnostics))
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if self._running.loaded.diagnostics != self._diagnostics:  # registered servers are parsed
+            await self.configure(change.config)
 
     def problems(self) -> list[Problem]:
         return self._problems

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.components import BasicParts, Components
@@ -227,13 +228,31 @@ class Reloader:
                 with loading_config():
                     loaded = await disk.run_reader(update.load)
                 if loaded is not None:
-                    await self._log_changes(loaded)
-                    await self.activate(loaded, is_reload=False)
-                    if self._balancer is not None:
-                        await self._balancer.save_owned(self.running.config)
+                    config = await self._with_servers(loaded, is_reload=False)
+                    self._credentials.replace(loaded.policy)
+                    await self.change_pools(loaded, config)
+                    self._report_running()
             finally:
                 self.is_reloading = False
         return update.refused
+
+    async def change_pools(self, loaded: LoadedConfig, config: Config) -> None:
+        """Run `config`, which is `loaded` with the servers that its pools have now. The caller holds `lock`.
+
+        A template can make more than real servers depend on its pools. Only then is this a reload."""
+        change = PoolChange.between(self.running.config, config)
+        if change is None or self._balancer is None:
+            await self._log_changes(loaded)
+            await self._reconfigure(loaded, config, is_pool_change=True)
+            if self._balancer is not None:
+                await self._balancer.save_owned(config)
+            return
+        await self.components.prepare_pools(change)
+        try:
+            await self._balancer.change_pools(loaded, change)
+        finally:
+            if self.running.config is config:  # otherwise the next change includes this one
+                await self.components.follow_pools(change)
 
     # ------------------------------------------------------------ reload
 
@@ -391,17 +410,25 @@ class Reloader:
         if self._balancer is not None:
             await self._balancer.save_owned(previous, config)
 
-    async def activate(self, loaded: LoadedConfig, *, is_reload: bool = True) -> None:
+    async def activate(self, loaded: LoadedConfig) -> None:
         """Make `loaded` the running configuration. Returns when the table is as desired, or was refused."""
-        config = loaded.config if self.fill_pools is None else await self.fill_pools(loaded, is_reload)
-        assert config is not None
+        config = await self._with_servers(loaded, is_reload=True)
         self._credentials.replace(loaded.policy)
         if path := self.options.log_file:
             self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
+        await self._reconfigure(loaded, config, is_pool_change=False)
+        self._report_running()
+
+    async def _with_servers(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
+        config = loaded.config if self.fill_pools is None else await self.fill_pools(loaded, is_reload)
+        assert config is not None
+        return config
+
+    async def _reconfigure(self, loaded: LoadedConfig, config: Config, *, is_pool_change: bool) -> None:
         await self.components.prepare(config)
         try:
             if self._balancer is not None:
-                await self._balancer.reload(loaded, config, is_pool_change=not is_reload)
+                await self._balancer.reload(loaded, config, is_pool_change=is_pool_change)
             else:
                 self.running.replace(loaded)
                 self._reloads += 1
@@ -409,7 +436,6 @@ class Reloader:
         finally:  # the components hold their verdicts until then
             await self.components.configure(self.running.config)
         await self._event_log.write_down()
-        self._report_running()
 
     def _report_running(self) -> None:
         """Say which configuration runs: to the log, to systemd, and in the files that it asks for."""

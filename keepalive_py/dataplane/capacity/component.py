@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.capacity import kernel, problems, relief
@@ -31,7 +32,7 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
 from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.net import Protocol
-from keepalive_py.plan.desired import local_addresses
+from keepalive_py.plan.desired import local_addresses, marked_servers
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
@@ -93,6 +94,19 @@ class Capacity(Component):
         self._short_timeouts_used_at: dict[int, float] = {}  # by their seconds
 
     async def configure(self, config: Config) -> None:
+        if (change := PoolChange.between(self._config, config)) is not None:
+            await self.follow_pools(change)
+        else:
+            await self._begin(config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        self._config = change.config
+        if change.alters(partial(marked_servers, marks=self._marks())):
+            self._owners = None
+        if change.alters(_local_addresses_of) and _local_addresses_of(change.config) != self._local_addresses:
+            await self._begin(change.config)
+
+    async def _begin(self, config: Config) -> None:
         await self._condition.pause()
         self._config = config
         self._local_addresses = _local_addresses_of(config)
@@ -236,10 +250,12 @@ class Capacity(Component):
 
     async def _make_classifier(self) -> Classifier:
         config = self._config
-        if self._owners is None:
-            self._owners, _ = await self._in_thread(partial(Owners, config, self._marks()))
+        owners = self._owners
+        if owners is None:
+            owners, _ = await self._in_thread(partial(Owners, config, self._marks()))
+            self._owners = owners if config is self._config else None  # a pool may have changed meanwhile
             if self._shortenings:  # a reload may have removed their services
-                services = self._owners.services()
+                services = owners.services()
                 self._set_shortenings({key: old for key, old in self._shortenings.items() if key in services})
         if self._forwarder == IPVS:
             self._ipvs_timeouts = await self._dataplane.timeouts()
@@ -248,9 +264,7 @@ class Capacity(Component):
         )
         since = time.monotonic() - SHORT_TIMEOUT_MEMORY
         recent = [seconds for seconds, used_at in self._short_timeouts_used_at.items() if used_at > since]
-        return Classifier(
-            self._owners, with_short_timeouts(self._possible_timeouts, recent), self._local_addresses
-        )
+        return Classifier(owners, with_short_timeouts(self._possible_timeouts, recent), self._local_addresses)
 
     def _take_port_drops(self, new_survey: Survey | None) -> int:
         """Return the connections that have found no port. The kernel's counter also has other causes."""

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.errors import FeatureMissing, KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
@@ -89,6 +90,13 @@ class LocalAddresses(Component):
     async def configure(self, config: Config) -> None:
         if self.task is not None:
             self.task.schedule_removal()
+
+    async def prepare_pools(self, change: PoolChange) -> None:
+        if change.alters(configured_addresses):
+            await self.prepare(change.config)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        await self.configure(change.config)
 
     async def close(self, *, keep_table: bool) -> None:
         if self.task is None:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.capabilities import LIMITS, SYNC_DAEMON, Capabilities
@@ -28,7 +29,7 @@ from keepalive_py.kernel.nft_deletions import frees_deleted_elements
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
 from keepalive_py.net import Protocol
-from keepalive_py.plan.desired import slots
+from keepalive_py.plan.desired import marked_servers, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
@@ -106,6 +107,15 @@ class ServiceLimits(Component):
         await self._condition.keep(self._update, NOT_IN_FORCE, every=every, waits=False)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._attempted.wait(), RELOAD_PATIENCE)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        """The rules depend on the methods of the servers, and a service by mark is known by its servers."""
+
+        def tracking(config: Config) -> list[bool]:
+            return [service.is_tracked for service in find_limited(config, in_ipvs=self._in_ipvs)]
+
+        if change.alters(tracking) or (self._services and change.alters(marked_servers)):
+            await self.configure(change.config)
 
     async def _choose_services(self) -> None:
         services = find_limited(self._config, in_ipvs=self._in_ipvs)

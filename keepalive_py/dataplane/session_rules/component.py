@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.session_rules.wanted import server_inputs
 from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
 from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -64,6 +67,10 @@ class SessionRules(Component):
             return await writer.update(config, marks, await self._dataplane.timeouts(), self._limits)
 
         await self._condition.keep(update, UNKNOWN, every=CHECK_INTERVAL)
+
+    async def follow_pools(self, change: PoolChange) -> None:
+        if change.alters(partial(server_inputs, in_ipvs=self._dataplane.name == IPVS)):
+            await self.configure(change.config)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()

@@ -37,6 +37,16 @@ def policies(
     return timeouts.for_tcp(ipvs, tcp_settings), timeouts.for_udp(udp_timeout(config, ipvs))
 
 
+def server_inputs(config: Config, *, in_ipvs: bool) -> list[set[tuple[Forwarding, Endpoint | None]]]:
+    """Return what `Needs` reads of the real servers of each virtual server: their methods, and the endpoints
+    that can be in a set."""
+    inputs = []
+    for vs in config.virtual_servers:
+        is_named = in_ipvs or not local_addresses(vs, config)
+        inputs.append({(rs.forwarding, rs.endpoint if is_named else None) for rs in vs.real_servers})
+    return inputs
+
+
 class Needs:
     """What the services of a configuration need. `marks` are those of its groups."""
 

@@ -12,13 +12,14 @@ from typing import Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.blocks.session_replication import SessionReplication, session_replication_of
-from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.kernel.nft_table import NamedTable, has_table
 from keepalive_py.net import Address
-from keepalive_py.plan.desired import local_addresses, slots
+from keepalive_py.plan.desired import slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
@@ -37,15 +38,37 @@ MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
 TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 
-def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:
-    services = {
+def _translated_services(config: Config) -> dict[tuple[bytes, int, int], None]:
+    return {
         (endpoint.address.packed, int(vs.protocol), endpoint.port): None
         for vs in config.virtual_servers
-        if any(rs.forwarding in TRANSLATED for rs in vs.real_servers)
+        if _methods_of(vs) & TRANSLATED
         for slot in slots(vs, config)
         if (endpoint := slot.service.key.endpoint) is not None
     }
-    local = {address: None for vs in config.virtual_servers for address in local_addresses(vs, config)}
+
+
+def _local_addresses(config: Config) -> dict[Address, None]:
+    groups = {
+        vs.local_address_group: config.local_address_groups[vs.local_address_group]
+        for vs in config.virtual_servers
+        if vs.local_address_group is not None and Forwarding.FNAT in _methods_of(vs)
+    }
+    return {
+        address: None for group in groups.values() for span in group.addresses for address in span.addresses()
+    }
+
+
+def _methods_of(vs: VirtualServer) -> set[Forwarding]:
+    """An empty pool counts with the method that its servers will inherit, so that the first of them does not
+    restart the replication of all services."""
+    return {rs.forwarding for rs in vs.real_servers} or {vs.forwarding}
+
+
+def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:
+    written = config.filled_from or config  # a dns_pool can have its own method
+    services = _translated_services(written) | _translated_services(config)
+    local = _local_addresses(written) | _local_addresses(config)
     return Settings(
         own=str(own),
         members=tuple(sorted(members)),
@@ -162,6 +185,17 @@ class SessionReplicator(Component):
                 await self._condition.pause()
             await self._condition.keep(self._attempt, OFF)
 
+    async def follow_pools(self, change: PoolChange) -> None:
+        if self._config is None:
+            return
+        self._config = change.config
+        if self._is_configured and (
+            change.alters(_translated_services)
+            or change.alters(_local_addresses)
+            or change.alters(digest_of_pools)
+        ):
+            self._condition.wake()
+
     async def _attempt(self) -> list[Problem]:
         async with self._configuring:
             if self._config is None:
@@ -205,7 +239,7 @@ class SessionReplicator(Component):
             if self._settings is None:
                 await self._cluster.load()
             members = {*self._cluster.addresses, str(own)}
-        settings = settings_of(config, block, own, members)
+        settings = await asyncio.to_thread(settings_of, config, block, own, members)
         try:
             digest = await disk.run(settings.certificate, lambda: digest_of_certificates(settings))
         except OSError as error:

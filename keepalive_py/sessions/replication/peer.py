@@ -87,6 +87,7 @@ class Peer:
         self.delay: float | None = None  # s until it has processed what we sent
         self.error = ""
         self._settings = settings
+        self._pools = settings.pools
         self._context = context
         self._clock = clock
         self._on_entries = on_entries
@@ -115,6 +116,12 @@ class Peer:
         self._writer.write(b"".join(messages))
         if self._writer.transport.get_write_buffer_size() > MAX_QUEUED:
             self._writer.transport.abort()
+
+    def set_pools(self, digest: bytes) -> None:
+        """Greet the member again if the digest is new. Every release takes that at any time."""
+        if digest != self._pools:
+            self._pools = digest
+            self.send([encode(Kind.HELLO, VERSION, digest)])
 
     def ping(self) -> None:
         self.send([encode(Kind.PING, 0, TIME.pack(self._clock()))])
@@ -167,7 +174,7 @@ class Peer:
             requests = list(encode_addresses(self._settings.local_addresses))
             self._answers_expected = len(requests)
             greeted_at = self._clock()
-            writer.writelines([encode(Kind.HELLO, VERSION, self._settings.pools), *requests])
+            writer.writelines([encode(Kind.HELLO, VERSION, self._pools), *requests])
             self._writer, self.has_welcomed, self.has_stamps = writer, False, False
             await self._read(reader, greeted_at)
         finally:
@@ -195,7 +202,7 @@ class Peer:
                 self.has_sent_ours = self.has_sent_ours or not self._answers_expected
             elif kind == Kind.COMPARED:
                 self.has_compared = True
-            elif kind == Kind.WELCOME:
+            elif kind == Kind.WELCOME and not self.has_welcomed:
                 self._on_welcome(greeted_at, body)
             elif kind == Kind.CLOCK:
                 self._correct_offset(*TIMES.unpack(body))

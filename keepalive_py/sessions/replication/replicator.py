@@ -138,6 +138,12 @@ class Replicator:
         self._copying.forget()
         await cancel_and_wait(self._tasks)
 
+    def set_pools(self, digest: bytes) -> None:
+        """Compare the members' pools with another digest than that of the settings."""
+        self._server.set_pools(digest)
+        for peer in self._peers:
+            peer.set_pools(digest)
+
     def start_over(self) -> None:
         """Compare all connections with the members, since events or members may have been missed."""
         self._copied_at = math.inf

@@ -54,6 +54,9 @@ class ReplicationServer:
         on_compared: Callable[[str], None],
     ) -> None:
         self._settings = settings
+        self._pools = settings.pools
+        # For each connection: the member, and the last digest of its pools.
+        self._greetings: dict[Condition, tuple[str, bytes]] = {}
         self._tls = tls
         self._on_compare = on_compare
         self._on_compared = on_compared
@@ -79,7 +82,7 @@ class ReplicationServer:
         """Answer another member until it disconnects or is silent."""
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
-        pools = Condition()  # a member connects anew when its settings change
+        pools = Condition()
         self._writers.append(writer)
         clock = asyncio.get_running_loop().time
         answered_at = clock()
@@ -113,6 +116,7 @@ class ReplicationServer:
             )
         finally:
             pools.forget()
+            self._greetings.pop(pools, None)
             self._writers.remove(writer)
             writer.transport.abort()
             await cancel_and_wait(answers)
@@ -122,7 +126,22 @@ class ReplicationServer:
         if version != VERSION:
             text = f"Session replication: {member} has another version of the protocol ({version})"
             log.frequent_condition("replication_member_lost", text, peer=member)
-        elif pools != self._settings.pools:
+            return False
+        self._greetings[condition] = (member, pools)
+        self._compare_pools(condition)
+        return True
+
+    def set_pools(self, digest: bytes) -> None:
+        if digest != self._pools:
+            self._pools = digest
+            for condition in self._greetings:
+                self._compare_pools(condition)
+
+    def _compare_pools(self, condition: Condition) -> None:
+        member, pools = self._greetings[condition]
+        if pools == self._pools:
+            condition.clear()
+        else:
             what = (
                 "has other real servers, or another order of them, for services with "
                 "`lb_algo mh`: their connections move when a node leaves"
@@ -131,7 +150,6 @@ class ReplicationServer:
                 "pools_differ", what, f"member {member}", remedy="give all nodes the same pools"
             )
             condition.report(problem, f"{member} {what}", peer=member)
-        return version == VERSION
 
     def _answer(self, kind: int, size: int, body: bytes, stamps: bytes) -> Iterable[bytes]:
         """Raise ValueError, KeyError, struct.error if the message is malformed."""

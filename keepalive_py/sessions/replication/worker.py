@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from keepalive_py.config.blocks.session_replication import PORT
+from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
@@ -39,11 +40,17 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     condition = Condition()
     settings: Settings | None = None
     journal = Journal()
+
+    def latest() -> Settings:
+        assert settings is not None
+        return settings
+
     while isinstance(message := await messages.get(), Settings):
+        goes_on = settings is not None and replace(settings, pools=message.pools) == message
         settings = message
-        await condition.keep(
-            partial(replicate, channel, settings, journal, condition.clear), OFF, waits=False
-        )
+        if goes_on:  # a restart would leave the connections of all services without copies for a while
+            continue
+        await condition.keep(partial(replicate, channel, latest, journal, condition.clear), OFF, waits=False)
         gc.collect()  # the last replicator has cycles, and buffers of megabytes
     await condition.end()
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
@@ -55,9 +62,11 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
 
 
 async def replicate(
-    channel: Channel, settings: Settings, journal: Journal, on_started: Callable[[], None]
+    channel: Channel, latest: Callable[[], Settings], journal: Journal, on_started: Callable[[], None]
 ) -> None:
-    """Replicate with these settings until the task is cancelled. Raises KeepaliveError, OSError."""
+    """Replicate until the task is cancelled. Of the `latest` settings only the pools may change meanwhile.
+    Raises KeepaliveError, OSError."""
+    settings = latest()
     try:
         with contextlib.ExitStack() as stack:
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
@@ -81,6 +90,7 @@ async def replicate(
                             kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
                         heartbeat.send()
                     could_ask = can_ask
+                    replicator.set_pools(latest().pools)
                     channel.send(replicator.status())
                     await asyncio.sleep(STATUS_INTERVAL)
                     if kernel.repair():
