@@ -165,6 +165,7 @@ class Hooks:
     LIMITS_BALANCE_OUT = _at(OUTPUT, -91, NAT, LIMITS_TABLE, "limits the SYN proxy and clients on the node")
     BALANCE_OUT = _at(OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node")
     UNBALANCED_OUT = _at(OUTPUT, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
+    CHECK_TIMEOUTS = _at(OUTPUT, -88, NAT, TIMEOUTS, "gives a health check its timeouts")
     NO_ACCEPT_OUT = _at(OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC")
     _at(OUTPUT, 0, FILTER, "", "the host's firewall")
     HANDSHAKES_OUT = _at(OUTPUT, 50, FILTER, CLIENTS_TABLE, "follows the requests of IPVS, takes heartbeats")

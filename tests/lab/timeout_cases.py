@@ -9,10 +9,11 @@ from releases.installation import Installation
 
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.system.signals import UPGRADE_SIGNALS
-from lab.chain import VIP, Chain, ask, service
+from lab.chain import CHECK, LOCAL, PORT, SERVERS, VIP, Chain, ask, service
 
 __all__ = [
     "chain",
+    "test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_address",
     "test_a_closed_connection_keeps_its_entry_for_a_minute_and_a_half_closed_one_as_on_the_host",
     "test_a_connection_keeps_the_port_of_its_client_if_that_is_free",
     "test_a_new_kind_of_service_leaves_open_flows_their_timeouts",
@@ -74,6 +75,28 @@ def test_a_closed_connection_keeps_its_entry_for_a_minute_and_a_half_closed_one_
     eventually(lambda: state_of(half_closed_port) != "ESTABLISHED", within=20, what="the FIN")
     assert entry_of(chain, half_closed_port, version=version)[1] > 20
     assert chain.node.output(["sysctl", "-n", "net.netfilter.nf_conntrack_tcp_timeout_time_wait"]) == "120\n"
+
+
+def test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_address(chain):
+    def seconds_left(version, server):
+        selection = ["-f", f"ipv{version}", "-p", "tcp", "-d", SERVERS[server][version], "--dport", str(PORT)]
+        lines = chain.node.output(["conntrack", "-L", *selection, "--state", "TIME_WAIT"]).splitlines()
+        return [int(line.split()[2]) for line in lines]
+
+    chain.node.add_addresses("lo", LOCAL[4])
+    chain.run(
+        service(4, weights=ONE, each=CHECK),
+        service(6, weights=ONE, each=CHECK),
+        service(4, 81, "check_from_local_address", weights={"b": 1}, each=CHECK),
+    )
+    assert max(eventually(lambda: seconds_left(4, "a"), within=20, what="checks")) <= 2
+    assert max(eventually(lambda: seconds_left(6, "a"), within=20, what="checks")) <= 2
+    assert min(eventually(lambda: seconds_left(4, "b"), within=20, what="checks")) > 60
+    client = chain.connect()
+    port = local_port(client)
+    client.close()
+    equal(lambda: entry_of(chain, port)[0], "TIME_WAIT", within=20, what="the end of a client")
+    assert entry_of(chain, port)[1] > 30
 
 
 def test_a_new_kind_of_service_leaves_open_flows_their_timeouts(chain):

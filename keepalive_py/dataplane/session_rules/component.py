@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -12,6 +13,7 @@ from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.session_rules.check_timeouts import Targets, targets_after, targets_of
 from keepalive_py.dataplane.session_rules.wanted import server_inputs
 from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
 from keepalive_py.dataplane.table_keeper import TableKeeper
@@ -43,6 +45,8 @@ class SessionRules(Component):
         self._marks = marks
         self._writer: RuleWriter | None = None
         self._limits: Mapping[ServiceKey, int] = {}
+        self._checked: Targets = {}
+        self._config = Config()  # of `_checked`
 
     def shorten_timeouts(self, limits: Mapping[ServiceKey, int]) -> None:
         """Give new flows of these services one of `timeouts.SHORT_TIMEOUTS`, and others the usual ones."""
@@ -61,16 +65,28 @@ class SessionRules(Component):
                 return
             namespace, in_ipvs = config.global_defs.net_namespace_ipvs, self._dataplane.name == IPVS
             self._writer = RuleWriter(self._keeper, self._condition, namespace, in_ipvs=in_ipvs)
+        change = PoolChange.between(self._config, config)
+        if change is None:
+            self._checked = await asyncio.to_thread(targets_of, config)
+        else:
+            self._checked = targets_after(self._checked, change)
+        self._config = config
         writer, marks = self._writer, self._marks()
 
         async def update() -> list[Problem]:
-            return await writer.update(config, marks, await self._dataplane.timeouts(), self._limits)
+            return await writer.update(
+                config, marks, await self._dataplane.timeouts(), self._limits, self._checked
+            )
 
         await self._condition.keep(update, UNKNOWN, every=CHECK_INTERVAL)
 
     async def follow_pools(self, change: PoolChange) -> None:
         if change.alters(partial(server_inputs, in_ipvs=self._dataplane.name == IPVS)):
             await self.configure(change.config)
+        elif self._writer is not None:
+            self._checked = targets_after(self._checked, change)
+            self._config = change.config
+            self._condition.wake()
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()

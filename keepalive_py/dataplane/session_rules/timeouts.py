@@ -84,7 +84,7 @@ def table(
     return built
 
 
-def _apply(built: Objects, policy: Timeouts) -> bytes:
+def apply(built: Objects, policy: Timeouts) -> bytes:
     """Add an object with these timeouts, and return the end of a rule that gives it to a connection."""
     name = "_".join((Protocol(policy.protocol).name.lower(), *(str(value) for _, value in policy.seconds)))
     built.timeouts[name] = policy
@@ -98,7 +98,7 @@ def _add_translated(
     for limit in SHORT_TIMEOUTS:
         chains[f"within_{limit}s"] = [shortened(policy, limit) for policy in policies]
     for name, of_chain in chains.items():
-        rules = [rule.of_protocol(policy.protocol) + _apply(built, policy) for policy in of_chain]
+        rules = [rule.of_protocol(policy.protocol) + apply(built, policy) for policy in of_chain]
         built.chains[name] = Chain(tuple(rules))
 
     for key in keys:
@@ -132,7 +132,7 @@ def _add_direct(built: Objects, translated: Iterable[ServiceKey], direct: Iterab
         if kind in direct_sets:
             is_direct = key + rule.is_in(direct_sets[kind])
             rules += [
-                is_direct + rule.tcp_flags(rule.SYN, rule.SYN) + _apply(built, at_once),
-                is_direct + _apply(built, brief),
+                is_direct + rule.tcp_flags(rule.SYN, rule.SYN) + apply(built, at_once),
+                is_direct + apply(built, brief),
             ]
     built.chains["direct"] = Chain(tuple(rules), Hooks.DIRECT_TIMEOUTS)

@@ -11,6 +11,7 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.session_rules import syn_proxy
+from keepalive_py.dataplane.session_rules.check_timeouts import Targets, with_checks
 from keepalive_py.dataplane.session_rules.timeout_table import TimeoutTable
 from keepalive_py.dataplane.session_rules.timeouts import TCP_DEFAULTS, TCP_SETTINGS
 from keepalive_py.dataplane.session_rules.wanted import Needs
@@ -70,6 +71,7 @@ class RuleWriter:
         self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None
         self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None
         self._limits: Mapping[ServiceKey, int] = {}  # that the wanted table of timeouts has
+        self._checked: Targets = {}  # likewise
         self._wanted: dict[str, Objects] = {}
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
@@ -86,12 +88,17 @@ class RuleWriter:
         }
 
     async def update(
-        self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts, limits: Mapping[ServiceKey, int]
+        self,
+        config: Config,
+        marks: FwmarkAllocation,
+        timeouts: LvsTimeouts,
+        limits: Mapping[ServiceKey, int],
+        checked: Targets,
     ) -> list[Problem]:
         """Write what differs, and return the problems. `timeouts` are those of the dataplane, and `limits`
-        the shorter ones of services under pressure."""
+        the shorter ones of services under pressure. `checked` are the targets of health checks."""
         needs = await self._compute(config, marks, timeouts)
-        await self._apply_limits(limits)
+        await self._apply_timeouts(limits, checked)
         refusals = {}
         for name, table in self._tables.items():
             try:
@@ -109,7 +116,7 @@ class RuleWriter:
 
     async def close(self, *, keep_table: bool) -> None:
         if keep_table and self._limits:  # no daemon would be there to end the shorter timeouts
-            await self._apply_limits({})
+            await self._apply_timeouts({}, self._checked)
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._tables[TIMEOUTS].write(self._wanted[TIMEOUTS], self._namespace)
         for table in self._tables.values():
@@ -135,13 +142,18 @@ class RuleWriter:
             self._wanted = await self._in_namespace(build)
             self._settings, self._generation = (needs, timeouts, tcp), None
             self._limits = {}
+            self._checked = {}
         return needs
 
-    async def _apply_limits(self, limits: Mapping[ServiceKey, int]) -> None:
-        if limits != self._limits and self._settings is not None and TIMEOUTS in self._wanted:
+    async def _apply_timeouts(self, limits: Mapping[ServiceKey, int], checked: Targets) -> None:
+        is_new = (limits, checked) != (self._limits, self._checked)
+        if is_new and self._settings is not None and TIMEOUTS in self._wanted:
             needs, timeouts, tcp = self._settings
-            self._wanted[TIMEOUTS] = await asyncio.to_thread(needs.timeout_table, timeouts, tcp, limits)
+            self._wanted[TIMEOUTS] = await asyncio.to_thread(
+                lambda: with_checks(needs.timeout_table(timeouts, tcp, limits), checked, needs.local, tcp)
+            )
             self._limits = limits
+            self._checked = checked
 
     def _find_problems(self, config: Config, needs: Needs) -> Iterator[Problem]:
         if needs.not_proxied:

@@ -1,0 +1,88 @@
+"""Short timeouts of connection tracking for the node's own health checks. Pure.
+
+With the host's settings a closed check keeps its entry for two minutes, so 3,000 checks a second take 360,000
+entries from the clients. `notrack` would break stateful firewalls, and servers log resets.
+
+The rules know a check by its address and port, so they also apply to other programs of this node that connect
+there. Open connections keep the host's timeouts. A connection from a local address of FULLNAT is left alone:
+its entry keeps clients off a port that the server still remembers.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.dataplane.session_rules import timeouts
+from keepalive_py.kernel.codecs import nft_expressions as rule
+from keepalive_py.kernel.codecs.nft_frame import KINDS, encode_endpoint
+from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set, Timeouts
+from keepalive_py.kernel_resources import Hooks
+from keepalive_py.net import Address, Family, Protocol, family_of
+
+# In seconds. Each repeated SYN of an unanswered check has that time anew.
+SECONDS: Final = {timeouts.TIME_WAIT: 2, timeouts.CLOSE: 2, timeouts.SYN_SENT: 10}
+
+Targets = Mapping[bytes, int]  # the number of checks by their address and port, as a set has them
+
+
+def targets_of(config: Config) -> Targets:
+    """A check of another address than its server's may go to a service, whose clients must not match."""
+    return Counter(
+        encode_endpoint(check.target.address, check.target.port)
+        for vs in config.virtual_servers
+        for rs in vs.real_servers
+        for check in rs.checks
+        if isinstance(check, NetworkCheckConfig) and check.target.port
+        if check.target.address == rs.endpoint.address
+    )
+
+
+def targets_after(targets: Targets, change: PoolChange) -> Targets:
+    """Return the same object if the change leaves them as they are."""
+    before = targets_of(change.before)
+    after = targets_of(change.after)
+    if before == after:
+        return targets
+    counts = dict(targets)
+    for target in before.keys() | after.keys():
+        count = counts.pop(target, 0) - before.get(target, 0) + after.get(target, 0)
+        if count > 0:
+            counts[target] = count
+    return counts
+
+
+def with_checks(
+    base: Objects, targets: Targets, local: Collection[Address], settings: Mapping[int, int]
+) -> Objects:
+    """Return the table of timeouts with the rules for checks. `settings` are the host's timeouts of TCP."""
+    if not targets:
+        return base
+    built = Objects()
+    built.add(base)
+    seconds = tuple((state, min(usual, SECONDS.get(state, usual))) for state, usual in settings.items())
+    apply = timeouts.apply(built, Timeouts(Protocol.TCP, seconds))
+    rules = []
+    for family in Family:
+        kind = KINDS[family, Protocol.TCP, True]
+        length = kind.key_length
+        if not (members := {target: MEMBER for target in targets if len(target) == length}):
+            continue
+        checked = f"checked_{kind.name}"
+        built.sets[checked] = Set(kind.in_packet)
+        built.elements[checked] = members
+        sources = f"local_{kind.name}"
+        built.sets[sources] = Set((rule.SOURCE[family],))
+        built.elements[sources] = {
+            address.packed: MEMBER for address in local if family_of(address) is family
+        }
+        # A packet of IPVS passes this hook too, and has the real server as its destination already.
+        is_check = rule.load(*kind.in_connection) + rule.is_in(checked)
+        is_from_node = rule.load(rule.SOURCE[family]) + rule.is_not_in(sources)
+        rules.append(rule.only(family, Protocol.TCP) + is_check + is_from_node + apply)
+    built.chains["checks"] = Chain(tuple(rules), Hooks.CHECK_TIMEOUTS)
+    return built
