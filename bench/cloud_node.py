@@ -1,0 +1,216 @@
+"""A node of a cloud's size with everything on, and its servers and clients. events.py measures it.
+
+    clients 10.1.0.2 --- node --- servers: all of 10.64.0.0/12
+
+Server R of each service is in rack R, the network 10.(64+R).0.0/16. Half of the services have a TCP check
+every 5 s, and half an HTTP check every 10 s. Run as a program, this file is the servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import select
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import isolated  # noqa: F401  (for the tools of the tests)
+from lab.name_servers import DNS_PORT, NAME, ScriptedNameServer
+
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.namespace import Namespace, link
+from keepalive_py.lab.waiting import eventually
+
+RACKS: Final = 10
+PORT: Final = 8080
+POOL: Final = 7  # the service whose servers come from DNS
+GUARDED: Final = 5  # services with an access list
+MAX_LIMITED: Final = 1400  # services; release 0.6.0 cannot write the limits of many more
+CLIENT_RATE: Final = 200  # a second
+CLIENT_PATIENCE: Final = 5.0  # s
+PATIENCE: Final = 600.0  # s for the node
+SETTINGS: Final = """
+global_defs {
+    lvs_move_flows
+    redispatch
+    require_default_route
+    conntrack_memory 0
+}
+local_address_group local {
+    10.200.1.1-10.200.1.15
+}
+deny_address_group barred {
+    100.64.0.0/16
+}
+toa {
+    insert {
+    }
+}
+bgp_announcer {
+    prefix 198.18.0.0/16
+    state_directory %s
+}
+"""
+
+
+def vip_of(service: int) -> tuple[str, int]:
+    high, low = divmod(service // 2, 250)
+    return f"198.18.{high}.{low + 1}", (80, 443)[service % 2]
+
+
+def server_of(service: int, rack: int) -> str:
+    high, low = divmod(service, 250)
+    return f"10.{64 + rack}.{high}.{low + 1}"
+
+
+def block(head: str, *lines: str) -> str:
+    return "\n".join((f"{head} {{", *lines, "}\n"))
+
+
+class QuietDaemon(KeepalivePy):
+    def command(self) -> list[str]:
+        return [word for word in super().command() if word != "-D"]
+
+
+class CloudNode(contextlib.ExitStack):
+    """`weight` is that of one server, for reloads."""
+
+    def __init__(self, directory: Path, services: int, *, has_checks: bool) -> None:
+        super().__init__()
+        self.services = services
+        self.weight = 1
+        self._has_checks = has_checks
+        self._client = self.enter_context(contextlib.closing(Namespace("client")))
+        self.host = self.enter_context(contextlib.closing(Namespace("node")))
+        self._servers = self.enter_context(contextlib.closing(Namespace("servers")))
+        self._names = ScriptedNameServer()
+        self.daemon = QuietDaemon(self.host, directory)
+
+    def start(self, program: str, dataplane: str) -> None:
+        """Return when all addresses are announced."""
+        self._wire()
+        servers = self._servers.call(subprocess.Popen, [sys.executable, __file__])
+        self.callback(servers.wait)
+        self.callback(servers.kill)
+        self.publish(RACKS)
+        self.host.run(self._names.start(DNS_PORT))
+        self.write()
+        state = str(self.daemon.directory / "state")
+        self.daemon.program = program
+        self.daemon.options = ("-G", "--dataplane", dataplane, "--state-directory", state)
+        self.daemon.start()
+        self.callback(self.daemon.kill)
+        eventually(self._is_announced, within=PATIENCE, every=1, what=self.daemon.tail)
+
+    def _is_announced(self) -> bool:
+        addresses = self.host.output(["ip", "-o", "-4", "address", "show", "dev", "kavip"])
+        return 2 * addresses.count("198.18.") >= self.services
+
+    def _wire(self) -> None:
+        link(self.host, "eth1", self._client, "eth0")
+        link(self.host, "eth3", self._servers, "eth0")
+        self.host.sysctl("net.ipv4.ip_forward", 1)
+        self.host.ip("address add 10.1.0.1/24 dev eth1", "address add 10.3.0.1/24 dev eth3")
+        self.host.ip("route add default via 10.1.0.2", "route add 10.64.0.0/12 via 10.3.0.2")
+        for name in ("kavip", "kadrain", "kahold", "kalocal"):  # not each kernel has dummy links
+            self.host.ip(f"link add {name} type bridge")
+        self._client.ip("address add 10.1.0.2/24 dev eth0", "route add default via 10.1.0.1")
+        self._servers.ip("address add 10.3.0.2/24 dev eth0", "route add default via 10.3.0.1")
+        self._servers.ip("route add local 10.64.0.0/12 dev lo")
+
+    def write(self) -> None:
+        settings = SETTINGS % (self.daemon.directory / "state")
+        self.daemon.config.write_text(settings + "".join(map(self._service, range(self.services))))
+
+    def _service(self, number: int) -> str:
+        lines = [f"name app-{number}", "protocol TCP", "lvs_sched wrr", "lvs_method FNAT"]
+        lines += ["laddr_group_name local", f"delay_loop {5 if number % 2 else 10}", "connect_timeout 3"]
+        if number < MAX_LIMITED:
+            lines += ["max_connections 500", "max_connection_rate 2000"]
+        if number < GUARDED:
+            lines.append("daddr_group_name barred")
+        check = ""
+        if self._has_checks:
+            check = block("TCP_CHECK") if number % 2 else block("HTTP_GET", block("url", f"path /{number}"))
+        if number == POOL:
+            source = ("allowed_network 10.64.0.0/12", f"nameserver 127.0.0.1 {DNS_PORT}", "min_ttl 1")
+            lines.append(block(f"dns_pool {NAME} {PORT}", *source, check))
+        else:
+            for rack in range(RACKS):
+                weight = self.weight if number == rack == 0 else 1
+                lines.append(
+                    block(f"real_server {server_of(number, rack)} {PORT}", f"weight {weight}", check)
+                )
+        address, port = vip_of(number)
+        return block(f"virtual_server {address} {port}", *lines)
+
+    def publish(self, racks: int) -> None:
+        self._names.zone = [f"{NAME}. 0 A {server_of(POOL, rack)}" for rack in range(racks)]
+
+    @contextlib.contextmanager
+    def silent_rack(self) -> Iterator[None]:
+        chain = block("chain input", "type filter hook input priority 0", "ip daddr 10.67.0.0/16 drop")
+        self._servers.output(["nft", "-f", "-"], stdin=block("table ip fault", chain))
+        yield
+        self._servers.output(["nft", "delete table ip fault"])
+
+    def cpu_time(self) -> float:
+        """Return the seconds of the daemon's main process, as by clock_getcpuclockid(3)."""
+        return time.clock_gettime((~self.daemon.pid << 3) | 2)
+
+    def memory(self) -> float:
+        """Return its resident megabytes."""
+        status = Path(f"/proc/{self.daemon.pid}/status").read_text()
+        return int(status.split("VmRSS:")[1].split()[0]) / 1024
+
+    def count_lost_clients(self, seconds: float) -> int:
+        """Send clients to random services for so long."""
+        return asyncio.run_coroutine_threadsafe(self._send_clients(seconds), self._client.loop).result()
+
+    async def _send_clients(self, seconds: float) -> int:
+        chance = random.Random(seconds)
+        began = time.monotonic()
+        visits = []
+        for number in range(int(seconds * CLIENT_RATE)):
+            await asyncio.sleep(began + number / CLIENT_RATE - time.monotonic())
+            visits.append(asyncio.create_task(is_served(chance.randrange(self.services))))
+        return (await asyncio.gather(*visits)).count(False)
+
+
+async def is_served(service: int) -> bool:
+    try:
+        async with asyncio.timeout(CLIENT_PATIENCE):
+            reader, writer = await asyncio.open_connection(*vip_of(service))
+            with contextlib.closing(writer):
+                writer.write(b"GET / HTTP/1.0\r\n\r\n")
+                return bool(await reader.read())
+    except OSError:
+        return False
+
+
+def serve() -> None:
+    """Answer HTTP on all addresses. asyncio would take a processor for 3,000 checks a second."""
+    listener = socket.create_server(("", PORT), backlog=4096)
+    poll = select.epoll()
+    poll.register(listener, select.EPOLLIN)
+    peers = {}
+    while True:
+        for descriptor, _ in poll.poll():
+            if descriptor == listener.fileno():
+                peer, _ = listener.accept()
+                peers[peer.fileno()] = peer
+                poll.register(peer, select.EPOLLIN)
+                continue
+            with contextlib.suppress(OSError), peers.pop(descriptor) as peer:
+                if peer.recv(1000):
+                    peer.send(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")
+
+
+if __name__ == "__main__":
+    serve()

@@ -1,0 +1,180 @@
+"""What the events of one service cost on a node with 200 and with 2,000 services, beside release 0.6.0.
+
+    python bench/events.py [--services 200 2000] [--runs 3] [--parts costs clients memory]
+    LIMIT=3000 tests/kernel/boot python bench/events.py --dataplane ipvs --services 100
+
+It needs root, the git history, and a machine with two idle processors. cloud_node.py describes the node.
+Each figure is the median of the runs.
+
+costs    CPU time of an idle node without checks, and of each event beyond that. The longest answer to a
+         trivial request during such events stands for the longest turn of the event loop.
+clients  Clients that are lost when a rack falls silent, and by `nft flush ruleset`; entries of the checks.
+memory   The daemon's memory in the middle and at the end of --minutes of events.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import socket
+import statistics
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from cloud_node import CLIENT_RATE, PATIENCE, RACKS, CloudNode, server_of
+from isolated import isolate
+from releases.installation import Installation
+
+from keepalive_py.lab.daemons import installed_program
+from keepalive_py.lab.waiting import eventually
+
+RELEASE: Final = "6e4e183"
+REPEATS: Final = 5  # of each event
+EVENT_TIME: Final = 2.0  # s for the work that follows an event
+FAULT_TIME: Final = 15.0  # s
+
+Figures = Iterator[tuple[str, float]]
+
+
+def change_weight(node: CloudNode, turn: int) -> None:
+    node.daemon.override("weight", server_of(1, 1), "app-1", 2 + turn % 2)
+
+
+def change_pool(node: CloudNode, turn: int) -> None:
+    """Add one server. After REPEATS of them, the additional ones leave."""
+    node.publish(RACKS + (turn + 1) % (REPEATS + 1))
+
+
+def reload_one_service(node: CloudNode, turn: int) -> None:
+    done = node.daemon.lines().count("Reload complete")
+    node.weight = 2 + turn % 2
+    node.write()
+    node.daemon.reload()
+    eventually(
+        lambda: node.daemon.lines().count("Reload complete") > done,
+        within=PATIENCE,
+        every=0.2,
+        what="a reload",
+    )
+
+
+EVENTS: Final = {
+    "a weight": change_weight,
+    "one server from DNS": change_pool,
+    "a reload of one service": reload_one_service,
+}
+
+
+def play_events(node: CloudNode, turn: int) -> None:
+    for event in EVENTS.values():
+        event(node, turn)
+        time.sleep(EVENT_TIME)
+
+
+def time_request(node: CloudNode) -> float:
+    began = time.monotonic()
+    with socket.socket(socket.AF_UNIX) as control:
+        control.connect(str(node.daemon.control))
+        control.sendall(b"GET /v1/overrides HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        control.recv(1)
+    return time.monotonic() - began
+
+
+def measure_costs(node: CloudNode, given: argparse.Namespace) -> Figures:
+    time.sleep(5 * EVENT_TIME)
+    shares = []
+    for _ in range(max(1, round(given.idle / EVENT_TIME))):
+        before = node.cpu_time()
+        time.sleep(EVENT_TIME)
+        shares.append((node.cpu_time() - before) / EVENT_TIME)
+    yield "idle, % of a processor", 100 * statistics.mean(shares)
+    usual_share = statistics.median(shares)  # without the work of each minute, which few events meet
+    for title, event in EVENTS.items():
+        costs = []
+        for turn in range(REPEATS):
+            began = time.monotonic()
+            before = node.cpu_time()
+            event(node, turn)
+            time.sleep(EVENT_TIME)
+            costs.append(node.cpu_time() - before - usual_share * (time.monotonic() - began))
+        yield f"{title}, ms of CPU time", 1000 * statistics.median(costs)
+    longest = 0.0
+    with ThreadPoolExecutor(1) as operator:
+        events = operator.submit(play_events, node, REPEATS)
+        while not events.done():
+            longest = max(longest, time_request(node))
+            time.sleep(0.01)
+        events.result()
+    yield "longest answer, ms", 1000 * longest
+
+
+def measure_clients(node: CloudNode, given: argparse.Namespace) -> Figures:
+    time.sleep(FAULT_TIME)
+    yield "entries of conntrack without clients", int(node.host.output(["conntrack", "--count"]))
+    # Only in the node's namespace: the checks of the release would fill the table, and spoil the rest.
+    node.host.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
+    yield "clients lost without a fault", node.count_lost_clients(node.services * RACKS / CLIENT_RATE)
+    with node.silent_rack():
+        before = node.cpu_time()
+        yield "clients lost by a silent rack", node.count_lost_clients(FAULT_TIME)
+        yield "a silent rack, ms of CPU time", 1000 * (node.cpu_time() - before)
+    time.sleep(FAULT_TIME)
+    node.host.output(["nft", "flush ruleset"])
+    yield "clients lost by a flush", node.count_lost_clients(FAULT_TIME)
+
+
+def measure_memory(node: CloudNode, given: argparse.Namespace) -> Figures:
+    node.host.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
+    turns = itertools.count()
+    for title in ("memory in the middle, MB", "memory at the end, MB"):
+        end = time.monotonic() + 60 * given.minutes / 2
+        while time.monotonic() < end:
+            play_events(node, next(turns))
+        yield title, node.memory()
+
+
+PARTS: Final = {"costs": measure_costs, "clients": measure_clients, "memory": measure_memory}
+
+
+def measure(part: str, services: int, program: str, given: argparse.Namespace) -> dict[str, float]:
+    with contextlib.ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        node = stack.enter_context(CloudNode(directory, services, has_checks=part != "costs"))
+        node.start(program, given.dataplane)
+        return dict(PARTS[part](node, given))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--services", type=int, nargs="+", default=[200, 2000])
+    parser.add_argument("--parts", choices=PARTS, nargs="+", default=["costs", "clients"])
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--idle", type=float, default=60, help="seconds for which the idle node is measured")
+    parser.add_argument("--minutes", type=float, default=30, help="of the part `memory`")
+    parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
+    parser.add_argument("--alone", action="store_true", help="leave out the release")
+    given = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        programs = {"keepalive-py": installed_program()}
+        if not given.alone:
+            programs["0.6.0"] = str(Installation(Path(directory), RELEASE).bin / "keepalive-py")
+        print(f"| services | | {' | '.join(programs)} |\n|--:|---|{'--:|' * len(programs)}")
+        for part, services in itertools.product(given.parts, given.services):
+            rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+            for _, name in itertools.product(range(given.runs), programs):
+                for title, figure in measure(part, services, programs[name], given).items():
+                    rows[title][name].append(figure)
+            for title, row in rows.items():
+                medians = " | ".join(f"{statistics.median(figures):,.1f}" for figures in row.values())
+                print(f"| {services:,} | {title} | {medians} |", flush=True)
+
+
+if __name__ == "__main__":
+    isolate()
+    main()
