@@ -219,7 +219,9 @@ class Assembly:
         # The readers.
         context = SnapshotContext(balancer, self.components, basic.started_at)
         self.dumps = BalancerDumps(context)
-        self.backend = ControlBackend(context, requests, config_source(options), basic.started_monotonic)
+        self.backend = ControlBackend(
+            context, requests, config_source(options), basic.started_monotonic, reloader.other_work.read
+        )
         control = ControlService(self.backend, log.internal_error, host.post_webhook)
         self.backend.webhooks = control.status
         self.backend.create_team_backend = lambda names: TeamBackend(self.backend, context, names)

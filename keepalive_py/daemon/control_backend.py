@@ -76,12 +76,18 @@ FEATURE_OFF: Final = frozenset((
 
 
 class ControlBackend:
-    """Implements `control.backend.Backend`. `started`: start of the daemon on the monotonic clock."""
+    """Implements `control.backend.Backend`. `started`: start of the daemon on the monotonic clock.
+    Readers are charged by `processor_time`."""
 
     def __init__(
-        self, context: SnapshotContext, configurations: ConfigRequests, config_source: Json, started: float
+        self,
+        context: SnapshotContext,
+        configurations: ConfigRequests,
+        config_source: Json,
+        started: float,
+        processor_time: Callable[[], float] = time.process_time,
     ) -> None:
-        self.response_cache = ResponseCache()
+        self.response_cache = ResponseCache(processor_time)
         self.webhooks: Callable[[], Mapping[str, Any]] = dict
         self.create_team_backend: Callable[[frozenset[str]], Any]  # the assembly sets it
         self.config_source = config_source

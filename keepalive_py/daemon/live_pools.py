@@ -43,6 +43,7 @@ from keepalive_py.pools.server_health import health_of
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.system.tasks import cancel_and_wait, start_task
@@ -87,6 +88,7 @@ class LivePools(Component):
         self._is_replicated = False
         self._condition = Condition()
         self._wake = asyncio.Event()
+        self._count_pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=0)
         self._next_count = 0.0  # on the clock of `_now`
         self._saved: dict[str, SavedRoster] = {}
         self._is_unsaved = asyncio.Event()
@@ -235,7 +237,7 @@ class LivePools(Component):
         except (KeepaliveError, OSError):
             return {}  # the drains last until their timeout
         finally:
-            self._next_count = began + (self._now() - began) / MAX_DUTY_CYCLE
+            self._next_count = began + self._count_pace.after(self._now() - began)
 
     def _is_shared(self, roster: Roster) -> bool:
         """Return whether a drain has to last equally long on all nodes. A server with weight 0 still has its

@@ -196,6 +196,7 @@ class TableWriter:
         self.foreign: frozenset[ServiceKey] = frozenset()  # not ours, at the last reading
         self.repair_requested = False  # whatever the policy says
         self.closed = False
+        self._changed: set[int] | None = None  # see `take_changed`
         self._wake = asyncio.Event()
         # Each is set at the end of its pass.
         self._latest_pass = asyncio.Event()
@@ -215,12 +216,25 @@ class TableWriter:
     def mark_dirty(self, index: int) -> None:
         """Update the services of this virtual server."""
         self.dirty.add(index)
+        self._note_changed((index,))
         self.wake()
 
     def mark_all_dirty(self) -> None:
         self.all_dirty = True
+        self._changed = None
         self.dirty.clear()
         self.wake()
+
+    def take_changed(self) -> set[int] | None:
+        """Return the virtual servers whose health or part of the table may have changed since the last call,
+        or None for all. It serves one caller."""
+        changed = self._changed
+        self._changed = set()
+        return changed
+
+    def _note_changed(self, indexes: Iterable[int]) -> None:
+        if self._changed is not None:
+            self._changed.update(indexes)
 
     def notify_after(self, events: Iterable[Event]) -> None:
         """Send these notifications once the table is as the events say."""
@@ -281,12 +295,8 @@ class TableWriter:
             await self._wake.wait()
             async with self._lock:
                 self._wake.clear()
-                self._latest_pass = self._next_pass
-                self._next_pass = asyncio.Event()
-                try:
+                with self._pass():
                     await self._sync_once()
-                finally:
-                    self._latest_pass.set()
             if not self._wake.is_set():
                 self.is_synced = True
                 self._idle.set()
@@ -312,21 +322,36 @@ class TableWriter:
 
     def _on_failure(self, error: str) -> None:
         self.error = error
+        self._changed = None
         self.read_requested = False
         self.dirty.clear()
         self.read_timer.start_retry()
 
     async def _sync_dirty(self) -> None:
         dirty, self.dirty = self.dirty, set()
+        batch: Table = {}
+        time_slice = TimeSlice()
         for part in self.desired(dirty) if dirty else ():
-            if refused := await self.mirror.sync(part):
-                self.refused += refused
-                self.read_timer.start_retry()
+            batch |= part
+            if len(batch) >= getattr(self.dataplane, "min_batch", 1):
+                await self._sync_part(batch)
+                batch = {}
+            else:
+                await time_slice.checkpoint()
+        await self._sync_part(batch)
+        self._note_changed(dirty)
 
-    async def _sync_all(self) -> None:
-        """Compare the whole table, in parts, so that the probes go on."""
-        self.all_dirty = False
-        self.dirty.clear()
+    async def _sync_part(self, part: Table) -> None:
+        if part and (refused := await self.mirror.sync(part)):
+            self.refused += refused
+            self.read_timer.start_retry()
+
+    async def _sync_all(self, *, is_routine: bool = False) -> None:
+        """Compare the whole table, in parts, so that the probes go on. Changes of health pass a routine
+        comparison, which expects to find nothing."""
+        if not is_routine:
+            self.all_dirty = False
+            self.dirty.clear()
         keys: set[ServiceKey] = set()
         batch: Table = {}
         refused = 0
@@ -335,19 +360,41 @@ class TableWriter:
         for part in self.desired(None):
             keys |= part.keys()
             batch |= part
-            if len(batch) >= getattr(self.dataplane, "min_batch", 1):
+            if is_routine or len(batch) >= getattr(self.dataplane, "min_batch", 1):
                 refused += await self.mirror.sync(batch)
                 batch = {}
             await time_slice.checkpoint()
+            if is_routine:
+                refused += await self._let_changes_pass()
         refused += await self.mirror.sync(batch)
         if not self.all_dirty:  # otherwise the configuration changed meanwhile, and all of it is repeated
             refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
             self.step_error_log.end_pass()
         self.refused = refused
+        self._changed = None
         if refused:
             self.read_timer.start_retry()
         else:
             self.read_timer.on_success()
+
+    async def _let_changes_pass(self) -> int:
+        """Write the changes of health that have come during a pass, and return the refused steps."""
+        if self.read_requested or self.all_dirty:
+            return 0
+        refused_before = self.refused
+        with self._pass():
+            await self._sync_dirty()
+        return self.refused - refused_before
+
+    @contextlib.contextmanager
+    def _pass(self) -> Iterator[None]:
+        """Release those who `wait_written` now, after the body."""
+        current = self._latest_pass = self._next_pass
+        self._next_pass = asyncio.Event()
+        try:
+            yield
+        finally:
+            current.set()
 
     async def _reconcile(self) -> None:
         """Read the table, and log and repair what others did to our services."""
@@ -357,6 +404,7 @@ class TableWriter:
         self.repair_requested = False
         present = await self.dataplane.read()
         differences = self.mirror.compare(present, repairing=repairing)
+        is_routine = not (is_reload or self.error or self.all_dirty or self.refused or differences)
         if self.error or (repairing and differences):
             self.is_synced = False
         if self.error:
@@ -365,6 +413,10 @@ class TableWriter:
         self.drift.update(differences, repairing=repairing)
         if is_reload and not self.all_dirty and not self.refused and not differences:
             await self._sync_dirty()
+        elif is_routine:
+            await self._sync_dirty()
+            self._latest_pass.set()
+            await self._sync_all(is_routine=True)
         else:
             await self._sync_all()
         await self._handle_foreign_services(present)

@@ -46,6 +46,7 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.pacing import ROUTINE, Pace
 
 if TYPE_CHECKING:
     from keepalive_py.dataplane.dpvs import DpvsDataplane
@@ -57,7 +58,7 @@ T = TypeVar("T")
 KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
 INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
-PAUSE_FACTOR: Final = 100  # a pause is at least so many times the processor time of the look before it
+LOOK_SHARE: Final = 0.01  # of a processor, for each kind of look
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
 BATCH_SIZE, MAX_ADDRESSES, MAX_SERVERS = 64, 16, 32
 EARLIER: Final = -1  # the batch of the findings from before a reload
@@ -87,6 +88,8 @@ class Diagnosis(Component):
         self._settings: list[Problem] = []
         self._looks: defaultdict[str, Condition] = defaultdict(Condition)  # by subject
         self._found: defaultdict[str, Condition] = defaultdict(Condition)  # by the look that found them
+        self._paces: dict[str, Pace] = {}  # by subject
+        self._counters_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
         self._judged: Config | None = None  # under these conditions
@@ -187,17 +190,17 @@ class Diagnosis(Component):
     ) -> None:
         """Run `look`, which returns the processor time that it took, from now or from `interval` seconds on.
         While it fails, what it found before stays."""
-        pause = interval
+        pace = self._paces.setdefault(subject, Pace(ROUTINE, share=LOOK_SHARE, interval=interval))
+        pace.pause = interval
 
         async def attempt() -> None:
-            nonlocal pause
-            pause = max(interval, PAUSE_FACTOR * await look())
+            pace.after(await look())
 
         failure = Problem("diagnosis_failed", f"cannot examine the {subject} of this node")
         if waits:
-            await self._looks[subject].keep(attempt, failure, every=lambda: pause)
+            await self._looks[subject].keep(attempt, failure, every=lambda: pace.pause)
         else:
-            self._looks[subject].start(attempt, failure, every=lambda: pause, is_due=False)
+            self._looks[subject].start(attempt, failure, every=lambda: pace.pause, is_due=False)
 
     async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
         return await timed_in_thread(self._config.global_defs.net_namespace_ipvs, work)
@@ -285,7 +288,7 @@ class Diagnosis(Component):
         if self._refusals.watched and time.monotonic() >= self._counters_due:
             began = time.process_time()
             self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
-            self._counters_due = time.monotonic() + PAUSE_FACTOR * (time.process_time() - began)
+            self._counters_due = time.monotonic() + self._counters_pace.after(time.process_time() - began)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:
             stuck.setdefault((session.virtual, session.virtual_port), []).append(session)

@@ -22,13 +22,14 @@ from keepalive_py.observer.totals import Totals
 from keepalive_py.observer.watch import Pools, Watch
 from keepalive_py.problem import Problem, Severity, merged, server_place
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.pacing import ROUTINE, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 __all__ = ["Observer"]
 
 STUCK_INTERVAL: Final = 1.0  # s
 READ_INTERVAL: Final = 2.0  # s
-READ_PAUSE: Final = 250  # times the processor time of the last reading of all counters
+READ_SHARE: Final = 0.004  # of a processor, for reading all counters
 UNOBSERVED: Final = Problem(
     "clients_unobserved",
     "observe_clients or redispatch does not work; the checks go on",
@@ -75,7 +76,7 @@ class Observer(Component):
         self._released: set[tuple[Way, bytes]] = set()
         self._alone: set[ServerState] | None = None  # from which `_released` was computed
         self._unobservable: list[Problem] = []
-        self._read_pause = READ_INTERVAL
+        self._read_pace = Pace(ROUTINE, share=READ_SHARE, interval=READ_INTERVAL)
 
     async def configure(self, config: Config) -> None:
         services = [service for service in self._pools.services() if service.vs.observe_clients]
@@ -88,8 +89,12 @@ class Observer(Component):
             self._has_rules = has_rules
             self._watch = Watch(self._source, self._pools, self._rules.wake)
         await self._readings.pause()
-        members = await asyncio.to_thread(Members, services)
         unchanged = self._find_unchanged(config, services)
+        if services == self._watch.members.services and PoolChange.between(self._config, config):
+            former = {service: vs for service, vs in self._blocks.items() if service not in unchanged}
+            members = await asyncio.to_thread(self._watch.members.after_change, former)
+        else:
+            members = await asyncio.to_thread(Members, services)
         if len(unchanged) == len(services) == len(self._watch.members.services):
             self._watch.change_members(members)
             self.totals.change_members(members, ())
@@ -106,7 +111,7 @@ class Observer(Component):
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)
-        self._readings.start(self._read, UNOBSERVED, every=lambda: self._read_pause)
+        self._readings.start(self._read, UNOBSERVED, every=lambda: int(self._read_pace.pause))
 
     def _find_unchanged(self, config: Config, services: Sequence[ServiceState]) -> set[ServiceState]:
         if not have_same_settings(self._config, config):
@@ -191,7 +196,7 @@ class Observer(Component):
         with short_switch_interval():
             reading, cost = await asyncio.to_thread(read, self._source)
         await totals.update(reading, barred)
-        self._read_pause = max(READ_INTERVAL, int(READ_PAUSE * cost))
+        self._read_pace.after(cost)
         return list(self._lost_syns(totals))
 
     def _lost_syns(self, totals: Totals) -> Iterator[Problem]:

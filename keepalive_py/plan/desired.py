@@ -30,6 +30,7 @@ Left out, since the kernel or dataplane would refuse them at every comparison:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -37,7 +38,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.model import Config, Forwarding, GroupMember, SchedulerFlag, VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.decision import Decision
-from keepalive_py.net import Address, Endpoint, Family, family_of
+from keepalive_py.net import Address, AddressRange, Endpoint, Family, family_of
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import (
     NO_OPTIONS,
@@ -257,7 +258,12 @@ def local_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:
 def _group_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:
     if vs.local_address_group is None:
         return {}
-    ranges = config.local_address_groups[vs.local_address_group].addresses
+    return _expand(config.local_address_groups[vs.local_address_group].addresses).copy()
+
+
+@lru_cache(maxsize=64)
+def _expand(ranges: tuple[AddressRange, ...]) -> LocalAddresses:
+    """Thousands of virtual servers can have the same group."""
     return {address: getattr(range_, "interface", "") for range_ in ranges for address in range_.addresses()}
 
 

@@ -144,7 +144,7 @@ class Api(HttpApplication):
                 return aliased(resource, await resource.handler(call))
             finally:
                 if resource.method != "GET":
-                    self.host.response_cache.clear()
+                    self.host.response_cache.clear(forgives=call.caller.operates_node)
         anonymous = dataclasses.replace(NOBODY, services=call.caller.services)
         impersonal = dataclasses.replace(call, caller=anonymous, header={})
 

@@ -60,6 +60,10 @@ class Lane:
         self._credit = min(RESERVE, self._credit + (now - self._counted) * self._share) - seconds
         self._counted = now
 
+    def forgive(self) -> None:
+        self.charge(0.0)
+        self._credit = max(0.0, self._credit)
+
     async def wait_for_credit(self) -> None:
         """Wait until no response is being computed and the credit is not negative."""
         await self.wait_for_end()
@@ -105,8 +109,14 @@ class ResponseCache:
             await asyncio.sleep(0)
         return entry.task.result()
 
-    def clear(self) -> None:
-        """Discard all responses after a change. Those being computed still reach their callers."""
+    def clear(self, *, forgives: bool = False) -> None:
+        """Discard all responses after a change. Those being computed still reach their callers.
+
+        Readers have paid for the use of these responses, so an operator's change `forgives` their debts. That
+        of a team does not, or its token could end its own."""
+        if forgives and self._entries:
+            for lane in self._lanes.values():
+                lane.forgive()
         self._entries.clear()
 
     def _find(self, key: Hashable, after: int) -> Entry | None:

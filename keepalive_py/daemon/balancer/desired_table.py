@@ -10,6 +10,7 @@ from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.override import Override
@@ -36,6 +37,9 @@ class DesiredTable:
         self._services: Sequence[ServiceState] = ()
         # By index: the virtual servers of the same IPVS services.
         self._sharing: tuple[tuple[int, ...], ...] = ()
+        # The virtual servers by the addresses of their real servers, and the configuration that has them.
+        self._by_server: dict[int, list[int]] = {}
+        self._indexed: Config | None = None
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
         """Compute the table from `services`, which are those of the running configuration, in its order. The
@@ -43,6 +47,7 @@ class DesiredTable:
         if services is not self._services or fwmarks is not self.fwmarks:
             self._sharing = sharing(self._running.config, fwmarks)
         self._services, self.fwmarks = services, fwmarks
+        self._indexed = None
 
     async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
         """Return the firewall marks for the groups of `config`. In a thread: a group can have 10,000
@@ -96,8 +101,15 @@ class DesiredTable:
 
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:
         """Yield the indexes of the virtual servers that have a server of these overrides."""
+        if self._indexed is not self._running.config:
+            self._by_server = {}
+            for index, service in enumerate(self._services):
+                for server in service.servers:
+                    self._by_server.setdefault(int(server.rs.endpoint.address), []).append(index)
+            self._indexed = self._running.config
         names = {override.server for override in overrides}
-        for index, service in enumerate(self._services):
-            endpoints = (server.rs.endpoint for server in service.servers)
+        addresses = {int(address) for name in names if (address := parse_name(name).address) is not None}
+        for index in sorted({index for address in addresses for index in self._by_server.get(address, ())}):
+            endpoints = (server.rs.endpoint for server in self._services[index].servers)
             if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in endpoints):
                 yield index

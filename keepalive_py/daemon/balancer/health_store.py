@@ -18,6 +18,7 @@ from keepalive_py.health.saved_state import Due, SavedState, remembered
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.system import log
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.switch_interval import TimeSlice
@@ -54,7 +55,7 @@ class HealthStore:
         self._dirty: set[ServiceState] = set()
         self._encoded: dict[ServiceState, bytes] = {}
         self._running = False
-        self._write_interval = WRITE_DELAY
+        self._pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=WRITE_DELAY)
         self._delay = MAX_WRITE_INTERVAL  # that the most urgent of the dirty services allows
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
@@ -86,7 +87,7 @@ class HealthStore:
         if self._running:
             self._dirty.update(services)
             self._delay = min(self._delay, delay)
-            self._schedule(max(self._write_interval, self._delay))
+            self._schedule(max(self._pace.pause, self._delay))
 
     def mark_confirmed(self, services: Iterable[ServiceState]) -> None:
         """Save first successes, which change no pool. A large node collects them for longer, or its first
@@ -113,11 +114,11 @@ class HealthStore:
         began = time.monotonic()
         with log.guard("the health store"):
             await self.write()
-        self._write_interval = max(WRITE_DELAY, (time.monotonic() - began) / MAX_DUTY_CYCLE)
+        self._pace.after(time.monotonic() - began)
 
     def _on_written(self, _task: asyncio.Task[None]) -> None:
         if self._running:
-            self._schedule(max(self._write_interval, self._delay) if self._dirty else MAX_WRITE_INTERVAL)
+            self._schedule(max(self._pace.pause, self._delay) if self._dirty else MAX_WRITE_INTERVAL)
 
     async def write(self) -> None:
         await self._encode_dirty()

@@ -13,6 +13,7 @@ from keepalive_py.daemon.overrides.remaining import count_remaining
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Action, Override
 from keepalive_py.system import log
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 __all__ = ["ClusterDrains", "drain_name"]
@@ -52,11 +53,12 @@ class ClusterDrains(Component):
         return [drain for drain in drains if drain not in self._complete]
 
     async def _count(self) -> None:
+        pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=MIN_INTERVAL)
         while pending := self._pending():
             began = time.monotonic()
             with log.guard(self.name):
                 await self._count_once(pending)
-            await asyncio.sleep(max(MIN_INTERVAL, (time.monotonic() - began) / MAX_DUTY_CYCLE))
+            await asyncio.sleep(pace.after(time.monotonic() - began))
 
     async def _count_once(self, pending: list[Override]) -> None:
         overrides, writer = self._overrides, self._balancer.writer

@@ -41,6 +41,7 @@ from keepalive_py.system import disk, log, log_setup
 from keepalive_py.system.conditions import Condition, evidence_of, unwritten
 from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.late_imports import ProgramReplaced
+from keepalive_py.system.pacing import ProcessorClock
 from keepalive_py.system.systemd import ServiceNotifier
 
 if TYPE_CHECKING:
@@ -141,6 +142,7 @@ class Reloader:
         self._outputs = OutputFiles()
         self._log_file = Condition()
         self._left_out = LeftOut(running, self._complete)
+        self.other_work = ProcessorClock()  # stands still during reloads
         files = running.loaded.instead_of
         if files is not None and not running.loaded.pinned:
             remedy = "" if start_obstacle(options, files) else CONFIRM
@@ -165,7 +167,8 @@ class Reloader:
             while True:
                 await self._requested.wait()
                 async with self.lock:
-                    await self._serve_reload()
+                    with self.other_work.stopped():
+                        await self._serve_reload()
         finally:
             await self._left_out.close()
 

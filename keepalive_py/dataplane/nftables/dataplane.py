@@ -24,15 +24,19 @@ from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Protocol
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system.atomic_write import write_setting
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 SWEEP_PAUSE: Final = 4  # times as long as the last reading of all connections took
+PRUNE_SHARE: Final = 0.01  # of a processor, for deleting the counters of removed servers
+QUICK_PRUNE: Final = 0.02  # s of processor time that need no pause
 
 T = TypeVar("T")
 # The settings of conntrack for the fields of LvsTimeouts.
@@ -85,6 +89,9 @@ class DestinationNat:
         # What `flows.delete_stale` has yet to get.
         self._removed: set[flows.Member] = set()
         self._added: set[ServiceKey] = set()
+        self._has_stale_counters = False
+        self._prune_pace = Pace(FOLLOW_UP, share=PRUNE_SHARE, interval=0)
+        self._prune_at = 0.0
         self._sweeping: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()  # ends the pause between two sweeps
 
@@ -173,17 +180,31 @@ class DestinationNat:
 
     def _start_sweep(self) -> None:
         """Delete stale connections in the background: a million take seconds to read."""
-        if (self._removed or self._added) and (self._sweeping is None or self._sweeping.done()):
+        if self._needs_sweep() and (self._sweeping is None or self._sweeping.done()):
             self._sweeping = asyncio.get_running_loop().create_task(self._sweep(), name="stale connections")
+
+    def _needs_sweep(self) -> bool:
+        return bool(self._removed or self._added) or self._is_prune_due()
+
+    def _is_prune_due(self) -> bool:
+        return self._has_stale_counters and time.monotonic() >= self._prune_at
 
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again
-            while self._removed or self._added:
-                began = time.monotonic()
-                await self._in_namespace(self._sweep_once)
-                if self._removed or self._added:  # its thread slows the checks down
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(self._closing.wait(), SWEEP_PAUSE * (time.monotonic() - began))
+            while self._needs_sweep():
+                if self._removed or self._added:
+                    await self._sweep_and_pause()
+                if self._is_prune_due():
+                    _, cost = await timed_in_thread(self._namespace, self._prune_counters)
+                    if cost > QUICK_PRUNE:
+                        self._prune_at = time.monotonic() + self._prune_pace.after(cost)
+
+    async def _sweep_and_pause(self) -> None:
+        began = time.monotonic()
+        await self._in_namespace(self._sweep_once)
+        if self._removed or self._added:  # its thread slows the checks down
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._closing.wait(), SWEEP_PAUSE * (time.monotonic() - began))
 
     def _sweep_once(self) -> None:
         with self._table_lock:
@@ -196,9 +217,17 @@ class DestinationNat:
                 self._removed |= removed
                 self._added |= added
             raise
-        if removed:
-            with self._table_lock:
-                self.table.prune_counters()
+        self._has_stale_counters |= bool(removed)
+
+    def _prune_counters(self) -> None:
+        """The writer does not wait for the reading of all counters."""
+        with self._table_lock:
+            names = [name for kind in self.table.contents.kinds for name in (kind.connections, kind.packets)]
+        with contextlib.closing(NamedTable(SERVICES_TABLE)) as reader:
+            counters = {name: reader.counters(name) for name in names}
+        with self._table_lock:
+            self.table.prune_counters(counters, self._removed)
+        self._has_stale_counters = False
 
     async def counters(
         self, *, servers: bool = True, is_exact: bool = True

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import chain, count
 from typing import Final
@@ -292,9 +292,15 @@ class ServiceTable(NamedTable):
                 with contextlib.suppress(KernelError):  # one of them has got another server meanwhile
                     self._write([message])
 
-    def prune_counters(self) -> None:
+    def prune_counters(
+        self,
+        counters: Mapping[str, dict[bytes, tuple[int, int]]],
+        spared: Collection[tuple[ServiceKey, Endpoint]],
+    ) -> None:
         """Delete the counters of services and servers that were removed. A service keeps the sum of its
-        former servers, as that of a server whose address is 0."""
+        former servers, as that of a server whose address is 0.
+
+        `counters` has the elements of each set. The `spared` servers may have counted on since that reading."""
         for kind in self.contents.kinds:
             start, end, kept = kind.key_length, length_of(kind.counted), set[bytes]()
             for service, placed in self.contents.services.items():
@@ -304,8 +310,11 @@ class ServiceTable(NamedTable):
                         *(services.target_of(service, each) for each in placed.entry.destinations),
                     )
                     kept.update((kind.encode(service) + target)[:end] for target in targets)
+            for service, server in spared:
+                if kind_of(service) is kind:
+                    kept.add((kind.encode(service) + services.target_of(service, server))[:end])
             for name in (kind.connections, kind.packets):
-                found = self.counters(name)
+                found = counters.get(name, {})
                 stale = [key for key in found if key[:end] not in kept]
                 for at in range(0, len(stale), MAX_ELEMENTS):
                     keys, sums = stale[at : at + MAX_ELEMENTS], dict[bytes, tuple[int, int]]()

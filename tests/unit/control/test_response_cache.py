@@ -141,6 +141,20 @@ async def test_after_a_change_nothing_older_is_answered(expensive: Expensive, cl
     assert await clock.run(expensive.ask("a", OPERATOR)) == b"3"
 
 
+@pytest.mark.parametrize("is_operator", [True, False])
+async def test_only_the_change_of_an_operator_ends_the_debt_for_a_discarded_answer(
+    expensive, clock, is_operator
+):
+    expensive.cost = 2.5
+    await clock.run(expensive.ask("a"))
+    expensive.cache.clear(forgives=is_operator)
+    scrape = asyncio.create_task(expensive.ask("a"))
+    await clock.advance(3)
+    assert scrape.done() == is_operator
+    await clock.advance(30)
+    assert scrape.result() == b"2"
+
+
 async def test_a_reader_who_leaves_frees_no_processor_for_the_next_answer(
     expensive: Expensive, clock: VirtualClock
 ) -> None:

@@ -33,6 +33,7 @@ async def test_a_failure_does_not_wait_with_the_first_successes(start, tmp_path,
     monkeypatch.setattr("keepalive_py.daemon.balancer.health_store.CONFIRMATION_DELAY", 999.0)
     monkeypatch.setattr("keepalive_py.daemon.balancer.health_store.WRITE_DELAY", 0.01)
     monkeypatch.setattr("keepalive_py.daemon.balancer.health_store.MAX_DUTY_CYCLE", 1.0)
+    monkeypatch.setattr("keepalive_py.system.pacing.FOLLOW_UP.share", 2.0)
     rig = await start(virtual_server(A, B), state=str(tmp_path))
     await until(lambda: rig.balancer.health_store.writes)
     await rig.passes(A)

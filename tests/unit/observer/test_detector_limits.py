@@ -519,6 +519,21 @@ def test_a_pause_ends_by_its_time_alone_and_a_reload_shortens_it_to_five_seconds
         assert node.ejected() == []
 
 
+def test_a_pause_outlasts_changes_of_other_pools_and_reloads_of_other_services():
+    node = Node()
+    target, other = node.targets
+    node.fail_clients(target, 0)
+    node.fail_clients(target, 1, [other], refused=1)
+    node.poll(after=5)
+    node.fail_clients(target, 1, [other], refused=1)  # the second pause lasts 10 s
+    node.call(node.detector.change_members, Members(node.services))
+    node.reload(unchanged=node.services)
+    node.poll(after=9.75)
+    assert node.ejected() == [target]
+    node.poll(after=0.25)
+    assert node.ejected() == []
+
+
 # ---------------------------------------------------------------- round trips
 
 

@@ -1,0 +1,33 @@
+"""Changes of health do not wait for the writer's routine work."""
+
+import asyncio
+
+from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.dataplane.writer import TableWriter
+from keepalive_py.system.tasks import cancel_and_wait
+
+PARTS = 100
+
+
+async def test_a_change_passes_the_routine_comparison(monkeypatch):
+    monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
+    computed = []
+    has_begun = asyncio.Event()
+
+    def desired(indexes):
+        for part in range(PARTS) if indexes is None else ["urgent"]:
+            computed.append(part)
+            has_begun.set()
+            yield {}
+
+    writer = TableWriter(MemoryDataplane(), desired, lambda events: None, print, interval=0)
+    task = asyncio.create_task(writer.run())
+    writer.schedule_read()
+    await has_begun.wait()
+    writer.mark_dirty(7)
+    await writer.wait_written()
+    assert "urgent" in computed
+    assert len(computed) < PARTS / 2
+    await writer.wait_synced()
+    assert len(computed) == PARTS + 1
+    await cancel_and_wait([task])

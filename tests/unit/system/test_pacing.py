@@ -1,0 +1,41 @@
+"""The pauses of background work."""
+
+import time
+
+import pytest
+
+from keepalive_py.system.pacing import Budget, Pace, ProcessorClock
+
+
+def test_a_job_alone_keeps_to_its_interval_and_its_share():
+    pace = Pace(Budget(0.5), share=0.1, interval=2)
+    assert [pace.after(cost) for cost in (0, 0.1, 1)] == [2, 2, 10]
+
+
+def test_costly_jobs_share_the_budget_and_a_cheap_one_keeps_its_interval():
+    budget = Budget(0.02)
+    costs = {Pace(budget, share=0.01, interval=100): cost for cost in (0.01, 5, 20, 20, 300)}
+    for _ in range(2):
+        pauses = [pace.after(cost) for pace, cost in costs.items()]
+    assert pauses[0] == 100
+    assert sum(cost / pace.pause for pace, cost in costs.items()) == pytest.approx(0.02)
+
+
+def test_a_job_that_has_ended_leaves_its_share(monkeypatch):
+    budget = Budget(0.1)
+    first, second = (Pace(budget, share=1, interval=0) for _ in range(2))
+    assert (first.after(1), second.after(1)) == (10, 20)
+    later = time.monotonic() + 21
+    monkeypatch.setattr(time, "monotonic", lambda: later)
+    assert second.after(1) == 10
+
+
+def test_a_stopped_clock_leaves_out_that_processor_time(monkeypatch):
+    used = [1]
+    monkeypatch.setattr(time, "process_time", lambda: sum(used))
+    clock = ProcessorClock()
+    with clock.stopped():
+        used.append(8)
+        assert clock.read() == 1
+    used.append(2)
+    assert clock.read() == 3
