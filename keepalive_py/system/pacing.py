@@ -31,7 +31,7 @@ class Budget:
         self._uses[job] = (cost / pause, time.monotonic() + 2 * pause)
 
 
-ROUTINE: Final = Budget(0.015)  # for looks that nobody waits for
+ROUTINE: Final = Budget(0.02)  # for looks that nobody waits for
 FOLLOW_UP: Final = Budget(0.15)  # for work after a change, such as saving health and counting for a drain
 
 

@@ -300,7 +300,7 @@ class ServiceTable(NamedTable):
         """Delete the counters of services and servers that were removed. A service keeps the sum of its
         former servers, as that of a server whose address is 0.
 
-        `counters` has the elements of each set. The `spared` servers may have counted on since that reading."""
+        `counters` has the elements of each set. The `spared` servers may have counted on since then."""
         for kind in self.contents.kinds:
             start, end, kept = kind.key_length, length_of(kind.counted), set[bytes]()
             for service, placed in self.contents.services.items():

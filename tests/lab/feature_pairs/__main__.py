@@ -12,6 +12,7 @@ def main():
     parser.add_argument("row", nargs="*", metavar="FEATURE=VALUE", help="one row, as a run prints it")
     parser.add_argument("--dataplane", choices=list(rows.FEATURES["dataplane"]), default="nftables")
     parser.add_argument("--numbers", type=int, nargs="+", help="only these rows of the array")
+    parser.add_argument("--neighbour", action="store_true", help="add a service that changes all the time")
     args = parser.parse_args()
     chosen = [(0, rows.parse(args.row))] if args.row else [
         (number, row)
@@ -22,7 +23,7 @@ def main():
     for number, row in chosen:
         began, verdict = time.monotonic(), "right"
         try:
-            if untested := trial.run(row):
+            if untested := trial.run(row, has_neighbour=args.neighbour):
                 partial, verdict = partial + 1, f"right, but {untested}"
         except Exception as error:
             wrong, verdict = wrong + 1, f"WRONG: {type(error).__name__}: {error}"

@@ -17,6 +17,7 @@ from lab.daemons import QuickKeepalivePy
 from lab.deaths import LOCAL, set_rules
 from lab.feature_pairs import peers
 from lab.feature_pairs.rows import CHECK_PORT, NAMED, OTHER_LOCAL, OTHER_VIP, PORT, address_of, configuration
+from lab.neighbour import Neighbour, drain_on, require_unrest
 from lab.topology import VIP, Topology
 
 PATIENCE = 45  # s
@@ -28,12 +29,12 @@ FILES = {
 CHANGES = re.compile("(Adding|Removing|Enabling|Disabling|Ejecting) service|Entering|Changing weight")
 
 
-def run(row):
+def run(row, *, has_neighbour=False):
     """Return what could not be tested here, or "". Raises AssertionError."""
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         home.chmod(0o755)
-        (trial := Trial(row, home, stack)).play()
+        (trial := Trial(row, home, stack, has_neighbour)).play()
     return "this kernel has no flowtables" * trial.lacks_flowtables
 
 
@@ -45,7 +46,7 @@ def write_files(home):
 
 
 class Trial:
-    def __init__(self, row, home, stack):
+    def __init__(self, row, home, stack, has_neighbour=False):
         self.row, self.home, self.family, self.stack = row, home, row["family"], stack
         self.lacks_flowtables = row["flowtable"] == "on" and bool(find_lack(Facility.FLOWTABLE, None))
         write_files(home)
@@ -67,7 +68,16 @@ class Trial:
             stack.callback(host.call, peers.start(host, row["check"], self.family, home))
         if row["replication"] == "on":
             self.start_second_node()
-        self.daemon = self.start(node, configuration(row, home))
+        text = configuration(row, home)
+        self.neighbour = None
+        daemons = []
+        if has_neighbour:
+            self.neighbour = stack.enter_context(Neighbour("10.2.0." if self.family == 4 else "fd02::"))
+            self.neighbour.start(self.site.hosts[0], "eth0", [node], drain_on(daemons))
+            local = "laddr_group_name own" * (row["method"] == "FNAT")
+            text += self.neighbour.text(VIP[self.family], f"lvs_method {row['method']}", local)
+        self.daemon = self.start(node, text)
+        daemons.append(self.daemon)
 
     def start(self, node, text):
         (directory := self.home / node.name).mkdir()
@@ -100,7 +110,10 @@ class Trial:
         self.set_health(is_dead=False)
         self.require_both_servers()
         self.require_clean_status()
-        self.require_idle_reload()
+        with self.neighbour.resting() if self.neighbour else contextlib.nullcontext():
+            self.require_idle_reload()
+        if self.neighbour:
+            require_unrest(self.daemon.log.read_text())
         self.require_clean_status()
         assert self.daemon.stop() == 0, self.daemon.tail()
         assert "Traceback" not in self.daemon.log.read_text(), self.daemon.log.read_text()

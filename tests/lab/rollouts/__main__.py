@@ -52,13 +52,16 @@ def main() -> int:
     parser.add_argument(
         "--keep", type=Path, metavar="DIRECTORY", help="keep files and logs in this new directory"
     )
+    parser.add_argument("--neighbour", action="store_true", help="add a service that changes all the time")
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
         directory = args.keep or Path(stack.enter_context(tempfile.TemporaryDirectory()))
         directory.mkdir(exist_ok=True)
         programs = Installation(directory / "release", args.release).bin if args.release else None
         announcer_lines = NO_DAMPING if args.release or args.control else ""
-        site = stack.enter_context(contextlib.closing(Site(directory, programs, announcer_lines)))
+        site = stack.enter_context(
+            contextlib.closing(Site(directory, programs, announcer_lines, has_neighbour=args.neighbour))
+        )
         changes = list(generate(args.seed, args.count))[args.first :]
         site.start(changes[0].before)
         return play_control(site, changes) if args.control else play(site, changes)

@@ -19,6 +19,7 @@ from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
 from lab.etcd import FAST_ELECTION
+from lab.neighbour import Neighbour, drain_on
 from lab.rollouts.changes import (
     BUSY_ADDRESSES,
     CLIENTS,
@@ -47,7 +48,14 @@ class Site:
     `programs` is the directory with keepalive-py and keepalive-ctl. `failed_at` has the times at which the
     failed requests of the steady traffic began."""
 
-    def __init__(self, directory: Path, programs: Path | None = None, announcer_lines: str = "") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        programs: Path | None = None,
+        announcer_lines: str = "",
+        *,
+        has_neighbour: bool = False,
+    ) -> None:
         self.failed_at: list[float] = []
         self.daemons: dict[int, KeepalivePy] = {}
         self._directory = directory
@@ -59,6 +67,7 @@ class Site:
         self._switch = self._namespace("switch")
         self._servers = self._namespace("servers")
         self._nodes = {number: self._namespace(f"node{number}") for number in NODES}
+        self._neighbour = self._stack.enter_context(Neighbour("10.3.0.")) if has_neighbour else None
 
     def close(self) -> None:
         self._stack.close()
@@ -78,6 +87,8 @@ class Site:
         """Return when all nodes run the file as their first version, and clients use them."""
         self._wire()
         self._servers.run(self._listen())
+        if self._neighbour is not None:
+            self._neighbour.start(self._servers, "lan", self._nodes.values(), drain_on(self.daemons.values()))
         storage = ("--data-dir", self._directory / "etcd", "--unsafe-no-fsync")
         urls = ("--listen-client-urls", ETCD, "--advertise-client-urls", ETCD)
         self._spawn(self._servers, "etcd", *storage, *urls, *FAST_ELECTION)
@@ -144,7 +155,12 @@ class Site:
         lines += [f"@node{number} state_directory {self._directory}/node{number}/state" for number in NODES]
         lines += ["peer switch {", "address 10.0.0.254", "remote_as 65000", "bfd off"]
         lines += [f"@node{number} local 10.0.0.{number}" for number in NODES]
-        return file.text("\n".join((*lines, "}", self._announcer_lines, "")))
+        text = file.text("\n".join((*lines, "}", self._announcer_lines, "")))
+        if self._neighbour is not None:
+            local = [f"@node{number} 10.200.{number}.99" for number in NODES]
+            text += "\n".join(("local_address_group neighbour {", *local, "}"))
+            text += self._neighbour.text("192.0.2.99", "lvs_method FNAT", "laddr_group_name neighbour")
+        return text
 
     def write(self, number: int, file: SharedFile) -> None:
         self.daemons[number].config.write_text(self.text_of(file))

@@ -18,7 +18,14 @@ def run(args, seed):
     with tempfile.TemporaryDirectory(prefix="soak.") as temporary:
         directory = Path(args.keep or temporary, str(seed))
         directory.mkdir(parents=True)
-        return soak(directory, args.dataplane, seed, count=args.count / args.jobs, names=args.only)
+        return soak(
+            directory,
+            args.dataplane,
+            seed,
+            count=args.count / args.jobs,
+            names=args.only,
+            has_neighbour=args.neighbour,
+        )
 
 
 if __name__ == "__main__":
@@ -29,6 +36,7 @@ if __name__ == "__main__":
     parser.add_argument("--jobs", type=int, default=1, help="systems side by side, which share the count")
     parser.add_argument("--only", nargs="+", default=(), choices=[each.__name__ for each in OPERATIONS])
     parser.add_argument("--keep", metavar="DIRECTORY", help="save the nodes' logs and conntrack events")
+    parser.add_argument("--neighbour", action="store_true", help="add a service that changes all the time")
     arguments = parser.parse_args()
     isolate()
     with ProcessPoolExecutor(arguments.jobs) as pool:

@@ -14,11 +14,11 @@ from lab.soak.traffic import Traffic
 LOG_CONTEXT = 2  # s before and after the loss of a connection
 
 
-def soak(directory, dataplane, seed, *, count=math.inf, seconds=math.inf, names=()):
+def soak(directory, dataplane, seed, *, count=math.inf, seconds=math.inf, names=(), has_neighbour=False):
     """Print each operation, and return all that was wrong. `names` selects operations."""
     with Site(directory, dataplane) as site:
         try:
-            site.build()
+            site.build(has_neighbour=has_neighbour)
             return Run(site, seed, names).run(count, seconds)
         finally:
             site.save_logs()

@@ -13,7 +13,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
-from lab import table
+from lab import neighbour, table
 from lab.debian import Machine
 from lab.soak import guide
 from lab.soak.guide import NODES, SERVERS, SWITCHES
@@ -65,8 +65,9 @@ class Site(contextlib.ExitStack):
         self.weights, self.registered, self.extra_port = {1: 1, 2: 1}, set(), 0
         self.moves = []
         self._route_listeners = []
+        self._neighbour_text = ""
 
-    def build(self):
+    def build(self, *, has_neighbour=False):
         for name in guide.NAMES:
             self.machines[name] = self.enter_context(contextlib.closing(Machine(name, self.directory)))
         self.client = self.machines["client"]
@@ -95,7 +96,25 @@ class Site(contextlib.ExitStack):
             self.register(number, is_member=True)
             loop, address = server.namespace.loop, ("0.0.0.0", UDP_PORT)
             server.namespace.run(loop.create_datagram_endpoint(lambda number=number: Echo(number), address))
+        if has_neighbour:
+            self._start_neighbour()
         self.publish(1, "--at-once")
+
+    def _start_neighbour(self):
+        def set_drain(server, is_drained):
+            for node in self.node.values():
+                client = Client(str(node.path("/run/keepalive_py/control.sock")))
+                if is_drained:
+                    client.post("/v1/overrides", action="drain", server=server, local=True)
+                else:
+                    client.delete("/v1/overrides", server=server)
+
+        restless = self.enter_context(neighbour.Neighbour("10.3.0."))
+        restless.start(
+            self.server[1].namespace, "eth0", [node.namespace for node in self.node.values()], set_drain
+        )
+        local = re.search("laddr_group_name .*", self._template)[0]
+        self._neighbour_text = restless.text("192.0.2.99", "lvs_method FNAT", local)
 
     def _watch_routes(self, space):
         changes = self.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE))
@@ -149,7 +168,7 @@ class Site(contextlib.ExitStack):
             for number, weight in sorted(self.weights.items()):
                 text += f"real_server 10.3.0.1{number} {target} {{\nweight {weight}\n{check}\n}}\n"
             text += "}\n"
-        return text
+        return text + self._neighbour_text
 
     def publish(self, n, options=""):
         self.node[n].write(SHARED, self.shared_file())
@@ -196,6 +215,7 @@ class Site(contextlib.ExitStack):
                     int(server.partition(":")[0][-1]): weight for server, weight in servers.items()
                 }
                 for key, servers in table.weights(space).items()
+                if not key.endswith(f":{neighbour.PORT}")
             }
         text, found = space.output(["nft", f"list table inet {SERVICES_TABLE}"]), {}
         services = {number: (address, int(port)) for address, port, number in re.findall(SERVICE, text)}
