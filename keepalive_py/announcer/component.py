@@ -30,6 +30,7 @@ from keepalive_py.announcer.vips import vips_of
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, OnStop
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import asdict
 from keepalive_py.dataplane.interface import Dataplane
@@ -89,6 +90,7 @@ class Announcer(Component):
         self._drift = drift
         self._event_log = event_log
         self._event_counts = event_counts
+        self._config = Config()
         self._condition = Condition()
 
     async def prepare(self, config: Config) -> None:
@@ -100,6 +102,7 @@ class Announcer(Component):
             self.task.vips.hold()
 
     async def configure(self, config: Config) -> None:
+        self._config = config
         block = block_of(config)
         if self.task is not None and (block is None or self.task.needs_restart(block)):
             await self.task.close(remove_addresses=block is None)
@@ -111,14 +114,20 @@ class Announcer(Component):
             failure = Problem(
                 "announcer_off", what, "bgp_announcer", remedy="mend the cause; it starts by itself"
             )
-            await self._condition.keep(lambda: self._run(config, block), failure)
+            await self._condition.keep(lambda: self._run(block), failure)
 
-    async def _run(self, config: Config, block: BgpAnnouncer) -> None:
+    async def follow_pools(self, change: PoolChange) -> None:
+        self._config = change.config
+        if self.task is not None:
+            self.task.vips.follow_pools(change)
+            self.task.wake()
+
+    async def _run(self, block: BgpAnnouncer) -> None:
         if self.task is None:
             task = self._new_task(block)
             await task.start()
             self.task = task
-        self.task.configure(config, block)
+        self.task.configure(self._config, block)
 
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
         """Raise OSError."""

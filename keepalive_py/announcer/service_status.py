@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.announcer.vips import Target, Vip
+from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.decision import sorry_weight
 from keepalive_py.health.eligibility import ServiceStatus, Tristate
@@ -33,6 +34,8 @@ class ServiceSource:
     is_table_synced: Callable[[], bool]
     fwmarks: Callable[[], FwmarkAllocation]
     module_status: Callable[[str], Tristate | None]
+    # The indexes of the services that have changed since the last call; None: all may have.
+    take_changed: Callable[[], Collection[int] | None] = lambda: None
 
 
 class ServiceStatusReader:
@@ -46,7 +49,18 @@ class ServiceStatusReader:
         self._services = source.services()
         self._sorry_counts = sorry_counts
         self._initial_check_timeout = initial_check_timeout
-        self._waiting_since: dict[int, float] = {}
+        self._blocks: dict[ServiceState, VirtualServer] = {}
+        self._waiting_since: dict[ServiceState, float] = {}
+
+    def succeed(self, former: ServiceStatusReader) -> None:
+        """Go on waiting for the services that a reload has left as they were."""
+        for service in self._services if former._waiting_since else ():
+            if service in former._waiting_since and former._blocks.get(service) == service.vs:
+                self._waiting_since[service] = former._waiting_since[service]
+
+    def note_blocks(self) -> None:
+        """Remember the virtual servers before a reload changes them."""
+        self._blocks = {service: service.vs for service in self._waiting_since}
 
     def services(self, vip: Vip) -> list[ServiceStatus]:
         missing = [ServiceStatus(f"{name} (not configured)", quorum=False) for name in vip.missing]
@@ -61,7 +75,7 @@ class ServiceStatusReader:
     def _service(self, target: Target) -> ServiceStatus:
         service = self._services[target.index]
         quorum = service.is_up or (self._sorry_counts and bool(sorry_weight(service)))
-        is_checked = self._is_checked(target.index, service)
+        is_checked = self._is_checked(service)
         owner = service.vs.name or ""
         return ServiceStatus(str(target.key), quorum, is_checked, self._is_in_table(target), owner)
 
@@ -71,13 +85,13 @@ class ServiceStatusReader:
             return True
         return False if self._source.is_table_synced() else None
 
-    def _is_checked(self, index: int, service: ServiceState) -> bool:
+    def _is_checked(self, service: ServiceState) -> bool:
         """Return whether all checks have run, or have had enough time to."""
         if service.has_first_verdicts:
-            self._waiting_since.pop(index, None)
+            self._waiting_since.pop(service, None)
             return True
         now = self._source.clock()
-        return now >= self._waiting_since.setdefault(index, now) + self._initial_check_timeout
+        return now >= self._waiting_since.setdefault(service, now) + self._initial_check_timeout
 
 
 def modules(

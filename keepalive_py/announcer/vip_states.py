@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from keepalive_py.announcer.agenda import Agenda
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.policy import VISIBLE, Timing, VipObservation, VipPolicy, VipState
@@ -15,6 +17,7 @@ from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusRe
 from keepalive_py.announcer.vips import Vip, vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import (
     Eligibility,
@@ -27,6 +30,7 @@ from keepalive_py.health.eligibility import (
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import Drain
+from keepalive_py.plan.desired import local_addresses
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -56,6 +60,13 @@ class VipStates:
         self._settled: set[Address] = set()  # all their services have been known at one time
         self._leaving: dict[Address, Drain] = {}
         self._held: dict[Address, list[ServiceStatus]] = {}
+        self._agenda = Agenda({})
+        self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}  # what `_decide` reads
+        self._is_decided = False  # the announcement follows from the present states
+        # The last result of `status`, its argument, and the addresses that were evaluated since.
+        self._rows: dict[str, Any] = {}
+        self._exports: Exports | None = None
+        self._outdated: set[Address] = set()
 
     def _status_reader(self) -> ServiceStatusReader:
         return ServiceStatusReader(
@@ -69,8 +80,13 @@ class VipStates:
         as addresses `of_host`, keep that state until they are evaluated."""
         present = {**dict.fromkeys(of_host, VipState.ANNOUNCED), **self.announcement.vips}
         self._block = block
+        former = self._services
         self._services = self._status_reader()
+        self._services.succeed(former)
         self._vips = vips_of(config, block, self._source.fwmarks())
+        self._agenda = Agenda(self._vips)
+        self._outcomes = {}
+        self._exports = None
         self._local = local_routes_of(config, self._vips)
         self._leaving.clear()
         self._held.clear()
@@ -90,9 +106,16 @@ class VipStates:
     def configured(self) -> Mapping[Address, Vip]:
         return self._vips
 
+    def follow_pools(self, change: PoolChange) -> None:
+        """A service uses its local addresses only while it has a server with FULLNAT."""
+        if change.alters(lambda config: [local_addresses(vs, config) for vs in config.virtual_servers]):
+            self._local = local_routes_of(change.config, self._vips)
+            self._is_decided = False
+
     def hold(self) -> None:
         """Keep the status of the services until the next configuration. Uplinks and drains still count."""
         self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
+        self._services.note_blocks()
 
     def _new_policy(self, address: Address, timing: Timing, state: VipState | None) -> VipPolicy:
         if state is None or state not in VISIBLE:
@@ -128,23 +151,30 @@ class VipStates:
         """Return the keys in IPVS of the services of draining addresses."""
         return {
             address: {target.table_key for target in self._vips[address].targets}
-            for address, policy in self.policies.items()
-            if policy.state is VipState.DRAINING
+            for address in self._agenda.pending
+            if self.policies[address].state is VipState.DRAINING
         }
 
     def next_deadline(self) -> float:
         """Return when to call `evaluate` again if nothing else changes, or infinity."""
         now = self._source.clock()
-        deadlines = (policy.next_deadline(now) for policy in self.policies.values())
+        deadlines = (self.policies[address].next_deadline(now) for address in self._agenda.pending)
         return min([*deadlines, self._services.next_deadline()])
 
     def evaluate(self, uplinks: Mapping[str, Tristate], *, has_last_resort: bool = False) -> bool:
         """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
         each is up. `has_last_resort`: whether the routing daemon can lower the preference of a route."""
         required = modules(self._block.modules, self._source.module_status)
-        for address in self.policies:
+        drains = self._node.drains.active(time.time())
+        shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
+        chosen = self._agenda.choose(self._source.take_changed(), shared)
+        if len(chosen) == len(self.policies):
+            self._is_decided = False
+        self._outdated.update(chosen)
+        self._agenda.pending.update(chosen)  # they stay so if one of them raises
+        for address in chosen:
             self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
-        return self._decide()
+        return not self._is_decided and self._decide()
 
     def _decide(self) -> bool:
         before, now = self.announcement, self._source.clock()
@@ -155,6 +185,7 @@ class VipStates:
         )
         if self._local.ranges and self.announcement.takes_answers != before.takes_answers:
             log.info(f"Local routes are {self._local_state.replace('_', ' ')}")
+        self._is_decided = True
         return self.announcement != before
 
     @property
@@ -174,7 +205,8 @@ class VipStates:
         services = self._held[address] if self._held else self._services.services(vip)
         is_starting = self._is_starting(address, services)
         status = VipStatus(services, vip.at_least, uplinks, required, obstacle, is_starting)
-        result = self._eligibilities[address] = eligibility(status)
+        result = eligibility(status)
+        self._eligibilities[address] = result
         usable = result.standing if has_last_resort else None
         if usable is Tristate.NO and vip.at_least is None:
             usable = eligibility(replace(status, at_least=1)).standing
@@ -184,8 +216,16 @@ class VipStates:
         observation = VipObservation(
             result.standing, drain is not None, is_quiet, usable, lacks_servers=result.why in SERVER_REASONS
         )
-        if policy.evaluate(observation, self._source.clock()):
+        now = self._source.clock()
+        has_moved = policy.evaluate(observation, now)
+        outcome = (policy.state, result.standing, policy.is_damped(now))
+        if outcome != self._outcomes.get(address):
+            self._outcomes[address] = outcome
+            self._is_decided = False
+        if has_moved:
             self._log_change(address, before, result, drain)
+        elif _is_at_rest(policy, services, now):
+            self._agenda.pending.discard(address)
 
     def _is_starting(self, address: Address, services: Iterable[ServiceStatus]) -> bool:
         if address in self._settled:
@@ -245,7 +285,14 @@ class VipStates:
 
     def status(self, exports: Exports) -> dict[str, Any]:
         """Return the addresses as JSON. `exports` are the exported addresses by session."""
-        return {str(address): self._vip_status(address, exports) for address in self.policies}
+        if exports != self._exports or not self.policies:
+            self._exports = dict(exports)
+            self._rows = {str(address): self._vip_status(address, exports) for address in self.policies}
+        else:
+            rows = {str(address): self._vip_status(address, exports) for address in self._outdated}
+            self._rows = self._rows | rows
+        self._outdated.clear()
+        return self._rows
 
     def local_status(self, exports: Exports) -> list[dict[str, Any]]:
         return [
@@ -269,3 +316,10 @@ class VipStates:
             "drain_reason": "" if drain is None else drain.reason,
             "exported_to": sorted(name for name, exported in exports.items() if address in exported),
         }
+
+
+def _is_at_rest(policy: VipPolicy, services: Iterable[ServiceStatus], now: float) -> bool:
+    """Return whether only a change of its inputs can move an address. The first verdict of a check is not
+    always reported, and neither is the end of the table's pending changes."""
+    is_known = all(service.all_checked and service.in_table is not None for service in services)
+    return is_known and policy.next_deadline(now) == math.inf and not policy.is_damped(now)

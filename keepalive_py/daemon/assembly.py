@@ -146,6 +146,7 @@ class Assembly:
             is_table_synced=lambda: writer.is_synced,
             fwmarks=lambda: balancer.desired.fwmarks,
             module_status=modules.standing,
+            take_changed=writer.take_changed,
         )
         drift = DriftHandler(
             lambda: writer.policy.drift is DriftPolicy.REPAIR,

@@ -320,10 +320,15 @@ async def test_registrations_are_no_reloads_and_leave_the_quorum_as_written(node
     for number in (1, 2):
         etcd.control("put", f"{KEYS}shop/127.0.0.{number}:{port}", "{}")
     await until(lambda: pools(node) == [[1, 2]] and balancer.services[0].quorum_up)
+    reloads = balancer.statistics.reloads  # without the file of its pool, the service was left out
     etcd.control("del", f"{KEYS}shop/127.0.0.2:{port}")
     await until(lambda: pools(node) == [[1]])
     assert not balancer.services[0].quorum_up
-    assert balancer.statistics.reloads == 0
+    etcd.control("del", f"{KEYS}shop/127.0.0.1:{port}")
+    await until(lambda: pools(node) == [[]])
+    etcd.control("put", f"{KEYS}shop/127.0.0.3:{port}", "{}")
+    await until(lambda: pools(node) == [[3]])
+    assert balancer.statistics.reloads == reloads
 
 
 async def test_a_template_can_make_a_service_depend_on_its_pool(nodes, etcd, port):

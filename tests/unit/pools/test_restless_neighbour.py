@@ -3,6 +3,7 @@
 The oracle is the same history beside a neighbour that rests. KEEPALIVE_HISTORIES plays more of them.
 """
 
+import asyncio
 import os
 import random
 
@@ -87,6 +88,7 @@ async def play(mock_daemon, seed, beside):
             state = await lb.table() | await lb.announcements()
             seen.append({key: value for key, value in state.items() if NEIGHBOUR not in key})
     await lb.stop()
+    await lb.clock.advance(-asyncio.get_running_loop().time() % 1)  # checks start in steps of the clock
     return seen
 
 

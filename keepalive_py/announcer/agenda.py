@@ -1,0 +1,37 @@
+"""Chooses the addresses that an evaluation looks at, so that its cost follows what has changed. Pure."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from keepalive_py.announcer.vips import Vip
+from keepalive_py.net import Address
+
+ROUTINE_COUNT: Final = 8  # further addresses that each evaluation looks at in turn, as a safety net
+
+
+class Agenda:
+    """An address is *pending* while time alone, or something that is not reported, can change its state. Any
+    other needs a look only when one of its services changes, or something that all addresses depend on."""
+
+    def __init__(self, vips: Mapping[Address, Vip]) -> None:
+        self.pending = set(vips)
+        self._positions = {address: position for position, address in enumerate(vips)}
+        self._by_service: dict[int, list[Address]] = {}
+        for address, vip in vips.items():
+            for target in vip.targets:
+                self._by_service.setdefault(target.index, []).append(address)
+        self._in_turn = itertools.cycle(self._positions)
+        self._shared_inputs: object = None
+
+    def choose(self, changed: Collection[int] | None, shared_inputs: object) -> list[Address]:
+        """Return the addresses in the order of the file. `changed` has indexes of services; None is all."""
+        if changed is None or shared_inputs != self._shared_inputs:
+            self._shared_inputs = shared_inputs
+            return list(self._positions)
+        chosen = self.pending.union(itertools.islice(self._in_turn, ROUTINE_COUNT))
+        for index in changed:
+            chosen.update(self._by_service.get(index, ()))
+        return sorted(chosen, key=self._positions.__getitem__)
