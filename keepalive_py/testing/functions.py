@@ -67,7 +67,6 @@ class SimulatedPythonChecks(Component):
         self._runs = runs
         self._mistakes: list[str] = []
         self._trial: tuple[Config, Importer, list[str]] | None = None
-        self._prepared: Config | None = None
         self._importer = Importer()
         self._tasks: set[asyncio.Task[None]] = set()
         engine.start_call = self._start_call
@@ -77,11 +76,7 @@ class SimulatedPythonChecks(Component):
         return [mistake for mistake in self._try_out(config)[1] if mistake not in self._mistakes]
 
     async def prepare(self, config: Config) -> None:
-        written = config.filled_from or config
-        if config.filled_from is not None and written is self._prepared:
-            return  # only the servers of a pool have changed, and the functions keep their state
-        self._prepared = written
-        self._importer, self._mistakes = self._try_out(written)
+        self._importer, self._mistakes = self._try_out(config.filled_from or config)
         self._trial = None
 
     def _try_out(self, config: Config) -> tuple[Importer, list[str]]:

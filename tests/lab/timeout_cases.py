@@ -97,6 +97,8 @@ def test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_a
     client.close()
     equal(lambda: entry_of(chain, port)[0], "TIME_WAIT", within=20, what="the end of a client")
     assert entry_of(chain, port)[1] > 30
+    saved = chain.node.output(["nft", "list", "table", "inet", "keepalive_py_timeouts"])
+    chain.server.output(["nft", "-f", "-"], stdin=saved)  # a saved ruleset with these rules loads
 
 
 def test_a_new_kind_of_service_leaves_open_flows_their_timeouts(chain):

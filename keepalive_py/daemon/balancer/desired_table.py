@@ -15,6 +15,7 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.override import Override
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.net import Address
 from keepalive_py.plan.desired import desired, removes_idle_servers, sharing, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, allocate
 from keepalive_py.plan.table import ServiceKey, Table
@@ -38,7 +39,7 @@ class DesiredTable:
         # By index: the virtual servers of the same IPVS services.
         self._sharing: tuple[tuple[int, ...], ...] = ()
         # The virtual servers by the addresses of their real servers, and the configuration that has them.
-        self._by_server: dict[int, list[int]] = {}
+        self._by_server: dict[bytes, list[int]] = {}
         self._indexed: Config | None = None
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
@@ -101,15 +102,19 @@ class DesiredTable:
 
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:
         """Yield the indexes of the virtual servers that have a server of these overrides."""
+        names = {override.server for override in overrides}
+        addresses = {address for name in names if (address := parse_name(name).address) is not None}
+        for index in self.with_servers(addresses):
+            endpoints = (server.rs.endpoint for server in self._services[index].servers)
+            if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in endpoints):
+                yield index
+
+    def with_servers(self, addresses: Iterable[Address]) -> list[int]:
+        """Return the indexes of the virtual servers that have a real server with one of these addresses."""
         if self._indexed is not self._running.config:
             self._by_server = {}
             for index, service in enumerate(self._services):
                 for server in service.servers:
-                    self._by_server.setdefault(int(server.rs.endpoint.address), []).append(index)
+                    self._by_server.setdefault(server.rs.endpoint.address.packed, []).append(index)
             self._indexed = self._running.config
-        names = {override.server for override in overrides}
-        addresses = {int(address) for name in names if (address := parse_name(name).address) is not None}
-        for index in sorted({index for address in addresses for index in self._by_server.get(address, ())}):
-            endpoints = (server.rs.endpoint for server in self._services[index].servers)
-            if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in endpoints):
-                yield index
+        return sorted({index for address in addresses for index in self._by_server.get(address.packed, ())})

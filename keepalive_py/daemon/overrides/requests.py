@@ -210,6 +210,15 @@ class OverrideRequests:
         """Return the selected virtual servers as overrides spell them."""
         return {vs_name(service.vs) for service in selector.services(self._services)}
 
+    def _narrow(self, services: Sequence[ServiceState], servers: Iterable[str]) -> Sequence[ServiceState]:
+        """Leave out the services that cannot have one of these real servers."""
+        addresses = {parse_name(server).address for server in servers}
+        if None in addresses:
+            return services
+        indexes = self._balancer.desired.with_servers(filter(None, addresses))
+        possible = {self._balancer.services[index] for index in indexes}
+        return [service for service in services if service in possible]
+
     def _find_keys(self, service: str, server: str) -> list[Key]:
         """Return the keys of the overrides that are to be created."""
         services = list(self._balancer.select(service).services(self._services))
@@ -217,7 +226,7 @@ class OverrideRequests:
             names = [vs_name(each.vs) for each in self._services[:MAX_CHOICES]]
             names += [known.vs.name for known in self._services[:MAX_CHOICES] if known.vs.name]
             raise not_found("virtual server", service, names)
-        keys = _matching_keys(services, server)
+        keys = _matching_keys(self._narrow(services, [server]), server)
         if not keys:
             names = [str(each.rs.endpoint) for service in services[:50] for each in service.servers]
             raise not_found("real server", server, names[:MAX_CHOICES])
@@ -283,13 +292,13 @@ class OverrideRequests:
                     if is_named and (applying := overrides.of(service.vs, endpoint)):
                         yield applying
 
-    def _refuse_to_empty(self, new: Iterable[Override]) -> None:
+    def _refuse_to_empty(self, new: Sequence[Override]) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""
         present, after = self._store.overrides, Overrides()
         after.by_key = {**present.by_key, **{override.key: override for override in new}}
         emptied = [
             vs_name(service.vs)
-            for service in self._services
+            for service in self._narrow(self._services, [override.server for override in new])
             if service.reported_tier is not Tier.SORRY
             if _has_a_server(service, present) and not _has_a_server(service, after)
         ]

@@ -30,6 +30,7 @@ class AccessTables:
         self._main, self._copy = _Table(ACCESS_TABLE, namespace), _Table(ACCESS_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
+        self._written: tuple[Objects, bool] | None = None  # the arguments of the last `write`
         self._compared: ChangeCount | None = None  # before the last comparison
         watch(self._main, namespace)
         watch(self._copy, namespace)
@@ -39,6 +40,9 @@ class AccessTables:
         self._copy.close()
 
     def write(self, wanted: Objects, *, may_own: bool = True) -> None:
+        if self._in_use and self._written == (wanted, may_own) and not self.may_differ():
+            return
+        self._written = None
         self._wanted, self._compared = wanted, None
         self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
         self._in_use = [self._copy] * self.is_owned + [self._main] * bool(wanted.chains)
@@ -47,6 +51,7 @@ class AccessTables:
         for table in (self._main, self._copy):
             if table not in self._in_use:
                 table.remove()
+        self._written = (wanted, may_own)
 
     def is_replaced(self) -> bool:
         """Return whether the table is gone or another one. Any thread may call it."""

@@ -189,7 +189,9 @@ class ServiceLimits(Component):
         timeouts = ipvs or config.global_defs.lvs_timeouts
         idle = rules.IdleTimes((timeouts and timeouts.tcp) or TCP_IDLE_TIME, udp_timeout(config, ipvs))
         if self._wanted_for is None or self._wanted_for[0] is not services or self._wanted_for[1] != idle:
-            self._wanted = await asyncio.to_thread(_build, config, services, idle, in_ipvs=self._in_ipvs)
+            self._wanted = await asyncio.to_thread(
+                _build, config, services, idle, self._wanted, in_ipvs=self._in_ipvs
+            )
             self._wanted_for = (services, idle)
         await self._table.write(self._wanted, config.global_defs.net_namespace_ipvs)
 
@@ -240,18 +242,22 @@ def _limits_of(services: list[LimitedService]) -> dict[tuple[int, str], int]:
 
 
 def _build(
-    config: Config, services: list[LimitedService], idle: rules.IdleTimes, *, in_ipvs: bool
+    config: Config, services: list[LimitedService], idle: rules.IdleTimes, former: Objects, *, in_ipvs: bool
 ) -> Objects:
+    """The `former` rules stay if their inputs are equal: those of a thousand services take a second."""
     if not services:
         return Objects()
     owners = Owners(config)
-    exempt = owners.shadowing(key for service in services for key in service.keys)
+    exempt = list(owners.shadowing(key for service in services for key in service.keys))
     namespace = config.global_defs.net_namespace_ipvs
     is_replicated = session_replication_of(config.extensions) is not None
     is_synced = in_ipvs and _has_sync_daemon(config)
     connections = OpenConnections(services, owners, idle, namespace, is_replicated, is_synced)
-    wanted = LimitObjects(connections=connections)
-    wanted.add(rules.table(services, exempt, idle, in_ipvs=in_ipvs))
+    without_servers = [service._replace(vs=replace(service.vs, real_servers=())) for service in services]
+    inputs = (without_servers, exempt, idle)
+    wanted = LimitObjects(connections=connections, inputs=inputs)
+    is_known = isinstance(former, LimitObjects) and former.inputs == inputs
+    wanted.add(former if is_known else rules.table(*inputs, in_ipvs=in_ipvs))
     return wanted
 
 

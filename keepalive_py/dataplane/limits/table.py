@@ -32,6 +32,7 @@ class LimitObjects(Objects):
     """The content of the table, with the source of the elements of its new sets."""
 
     connections: OpenConnections | None = field(default=None, compare=False)
+    inputs: object = field(default=None, compare=False)  # from which its rules were built
 
 
 class LimitTable(TimeoutTable):
