@@ -7,7 +7,7 @@ import asyncio
 import json
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields  # the standard ones, for users' own tools
 from typing import Any, Literal
 
 from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, Client, NotAnswered, RequestRejected
@@ -108,7 +108,7 @@ def load(
 async def run_checks(
     configuration: Configuration, *, server: str | None = None, service: str | None = None
 ) -> list[CheckResult]:
-    """Run health checks once, side by side in the running loop. Raises LookupError if none is selected."""
+    """Run health checks once, in the running loop. Raises LookupError if none is selected."""
     loaded = configuration._loaded
     assert loaded.config is not None
     selected = try_checks.select(loaded.config, server, service)

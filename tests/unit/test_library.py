@@ -51,7 +51,7 @@ async def test_cancelled_checks_end(file, scripted_server):
     file.write_text(service((server, HTTP)))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(run_checks(load(file)), 0.1)
-    assert not [task for task in asyncio.all_tasks() if "try_check" in repr(task)]
+    assert not [task for task in asyncio.all_tasks() if "try_server" in repr(task)]
 
 
 async def test_refusals_and_the_drain_of_a_node(live_daemon, tmp_path):

@@ -122,13 +122,15 @@ async def try_checks(config: Config, credentials: ScriptCredentials | None) -> l
     try:
         await workers.prepare(config)
         await workers.wait_imported()
-        checks = [
-            (vs, rs, check) for vs in config.virtual_servers for rs in vs.real_servers for check in rs.checks
-        ]
-        return await asyncio.gather(*(try_check(engine, *each) for each in checks))
+        servers = (try_server(engine, vs, rs) for vs in config.virtual_servers for rs in vs.real_servers)
+        return [row for rows in await asyncio.gather(*servers) for row in rows]
     finally:
         await workers.close()
         await engine.close()
+
+
+async def try_server(engine: Engine, vs: VirtualServer, rs: RealServer) -> list[Row]:
+    return [await try_check(engine, vs, rs, check) for check in rs.checks]
 
 
 async def try_check(engine: Engine, vs: VirtualServer, rs: RealServer, check: CheckConfig) -> Row:

@@ -94,6 +94,16 @@ async def test_which_scripts_run(live_daemon, virtual_clock, command, choice, ru
     await lb.expect_service("TCP 192.0.2.10:80", {} if runs else {"10.0.0.1:80": 1})
 
 
+async def test_the_script_of_a_server_from_dns_is_mocked(live_daemon, virtual_clock):
+    pool = f"delay_loop 2\ndns_pool web.test 80 {{\nallowed_network 10.0.0.0/24\n{script('/bin/false')}\n}}"
+    lb = await live_daemon(service(more=pool), clock=virtual_clock, mock_scripts=True)
+    lb.set_dns("web.test", "10.0.0.1", "10.0.0.2")
+    await lb.advance(20)
+    await lb.backend("10.0.0.1:80").refuse()
+    await lb.advance(5)
+    await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.2:80": 1})
+
+
 async def test_a_file_may_be_named_by_a_string(mock_daemon, tmp_path):
     (tmp_path / "keepalived.conf").write_text(one(""))
     lb = await mock_daemon(f"{tmp_path}/keepalived.conf")
