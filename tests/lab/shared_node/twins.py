@@ -162,10 +162,12 @@ class Server:
             abort(opened)
 
     def _accept(self):
+        """Take all that wait: during a flood, a turn of the event loop can last half a second."""
         with contextlib.suppress(OSError):
-            connection, _ = self._listener.accept()
-            self._sockets.add(connection)
-            self._loop.add_reader(connection, self._serve, connection)
+            while True:
+                connection, _ = self._listener.accept()
+                self._sockets.add(connection)
+                self._loop.add_reader(connection, self._serve, connection)
 
     def _serve(self, connection):
         with contextlib.suppress(OSError):
