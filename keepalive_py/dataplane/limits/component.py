@@ -111,10 +111,10 @@ class ServiceLimits(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         """The rules depend on the methods of the servers, and a service by mark is known by its servers."""
 
-        def tracking(config: Config) -> list[bool]:
-            return [service.is_tracked for service in find_limited(config, in_ipvs=self._in_ipvs)]
+        def rule_inputs(config: Config) -> list[object]:
+            return [service.rule_inputs() for service in find_limited(config, in_ipvs=self._in_ipvs)]
 
-        if change.alters(tracking) or (self._services and change.alters(marked_servers)):
+        if change.alters(rule_inputs) or (self._services and change.alters(marked_servers)):
             await self.configure(change.config)
 
     async def _choose_services(self) -> None:
@@ -253,11 +253,10 @@ def _build(
     is_replicated = session_replication_of(config.extensions) is not None
     is_synced = in_ipvs and _has_sync_daemon(config)
     connections = OpenConnections(services, owners, idle, namespace, is_replicated, is_synced)
-    without_servers = [service._replace(vs=replace(service.vs, real_servers=())) for service in services]
-    inputs = (without_servers, exempt, idle)
+    inputs = ([service.rule_inputs() for service in services], exempt, idle)
     wanted = LimitObjects(connections=connections, inputs=inputs)
     is_known = isinstance(former, LimitObjects) and former.inputs == inputs
-    wanted.add(former if is_known else rules.table(*inputs, in_ipvs=in_ipvs))
+    wanted.add(former if is_known else rules.table(services, exempt, idle, in_ipvs=in_ipvs))
     return wanted
 
 

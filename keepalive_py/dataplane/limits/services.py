@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.dataclasses import replace
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
@@ -35,6 +36,10 @@ class LimitedService(NamedTuple):
     @property
     def is_proxied(self) -> bool:
         return self.vs.syn_proxy and _is_fullnat(self.vs) and self.has(Protocol.TCP) and not self.has_mark
+
+    def rule_inputs(self) -> object:
+        """Return all that its rules follow from. Of the real servers, only their methods count."""
+        return replace(self.vs, real_servers=()), self.number, self.keys, self.is_tracked, self.is_proxied
 
     def has(self, protocol: Protocol) -> bool:
         return any(key.protocol in (protocol, None) for key in self.keys)
