@@ -153,6 +153,8 @@ def row(keyword: Keyword) -> tuple[str, ...]:
 def _in_keepalived(since: str) -> str:
     if not since:
         return "yes"
+    if since.startswith("after "):
+        return since
     return "no" if since == "ours" else f"since {since}"
 
 
