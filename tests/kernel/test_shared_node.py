@@ -46,5 +46,5 @@ def test_a_service_below_its_limits_loses_no_more_than_without_them(tmp_path):
 
 def test_the_law_notices_a_release_whose_limits_turn_good_clients_away(tmp_path):
     program = Installation(tmp_path / "release", "6e4e183").bin / "keepalive-py"
-    (result,) = below_limits.compare([below_limits.generate(8)], tmp_path, "nftables", str(program))
+    (result,) = below_limits.compare([below_limits.generate(5)], tmp_path, "nftables", str(program))
     assert not result.is_good
