@@ -90,6 +90,18 @@ def test_a_drain_fails_while_the_address_is_exported(start, router):
     assert f"{site.vip} ({site.setup.file.kind} exports it to " in done.stderr
 
 
+def test_a_drain_that_is_undone_half_way_brings_the_route_back(start):
+    site = start("frr-match-lo")
+    daemon = site.daemons[1]
+    side_file = daemon.config.with_name("keepalive_py.conf")
+    side_file.write_text(side_file.read_text().replace("drain_time 1", "drain_time 600\ndrain_quiet 600"))
+    daemon.reload_and_wait()
+    daemon.drain()
+    site.wait_next_hops()
+    daemon.undrain()
+    site.wait_next_hops(1)
+
+
 def test_a_silent_routing_daemon_verifies_nothing(start):
     site = start("bird-direct-lo")
     site.routers[1].control.unlink()

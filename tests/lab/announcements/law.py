@@ -33,7 +33,12 @@ def play(history, *, dataplane="nftables", release=None):
     is_judged = not is_upgraded
     first = LAST_RELEASE if is_upgraded else release
     with Site(history.setup, dataplane=dataplane, release=first, is_upgraded=is_upgraded) as site:
-        site.start()
+        site.build()
+        try:
+            site.wait_announced()
+        except LabError as error:
+            if is_judged:
+                record.violations.append(f"the switch has no route after the start: {error}")
         for number, step in enumerate(history.steps, 1):
             if step.action == "upgrade" and is_upgraded:
                 site.installation.upgrade()

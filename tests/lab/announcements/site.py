@@ -173,7 +173,10 @@ class Site(contextlib.ExitStack):
         return router
 
     def start(self):
-        """Build all machines, and wait until the switch sends to each node."""
+        self.build()
+        self.wait_announced()
+
+    def build(self):
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.directory.chmod(0o755)  # FRR has its own user
         self.preload = None
@@ -189,6 +192,8 @@ class Site(contextlib.ExitStack):
             self.callback(self.servers.call, server.close)
         for number in self.numbers:
             self._start_node(number)
+
+    def wait_announced(self):
         for address in (self.vip, self.bystander):
             self.wait_next_hops(*self.numbers, address=address)
 
