@@ -3,6 +3,9 @@
 Without adoption, a virtual address that the host's own files put on the announcer's interface stays
 exported whatever becomes of its servers. An address with a second job is left alone, because withdrawing it
 would end a BGP session, or start a contest with the feature that adds it again.
+
+An adopted address goes back to the host if its virtual servers stay while the announcer lets go of it, or if
+its second job becomes known later.
 """
 
 from __future__ import annotations
@@ -14,8 +17,10 @@ from keepalive_py.announcer.vips import Vip
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.net import Address
+from keepalive_py.plan.desired import slots
 
 BGP_PORT: Final = 179
+BOUND_ADDRESS: Final = "`vip_bind_dev` moves it"
 ROUTER_ADDRESS: Final = "it is the router's own address, or that of a BGP session"
 
 
@@ -34,8 +39,14 @@ def reserved_addresses(
         if not vip.targets:
             reserved[address] = "no virtual server has it"
         elif any(config.virtual_servers[target.index].vip_device for target in vip.targets):
-            reserved[address] = "`vip_bind_dev` moves it"
+            reserved[address] = BOUND_ADDRESS
     return reserved | router_addresses((block.router_id, *(peer.local for peer in block.peers)))
+
+
+def served_addresses(config: Config) -> frozenset[Address]:
+    """Return the addresses of all virtual servers."""
+    endpoints = (slot.service.key.endpoint for vs in config.virtual_servers for slot in slots(vs, config))
+    return frozenset(endpoint.address for endpoint in endpoints if endpoint is not None)
 
 
 def router_addresses(addresses: Iterable[Address | None]) -> dict[Address, str]:

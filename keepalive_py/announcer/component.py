@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from keepalive_py.announcer.adoption import reserved_addresses
+from keepalive_py.announcer.adoption import reserved_addresses, served_addresses
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.policy import VISIBLE
 from keepalive_py.announcer.reporter import Reporter
@@ -98,14 +98,17 @@ class Announcer(Component):
         await self._condition.pause()
         block = block_of(config)
         if self.task is not None:
-            await self.task.withdraw_except(() if block is None else vips_of(config, block))
+            kept = set() if block is None else set(vips_of(config, block))
+            if adopted := self.task.addresses.adopted:
+                kept |= adopted & served_addresses(config)  # the host gets them back
+            await self.task.withdraw_except(kept)
             self.task.vips.hold()
 
     async def configure(self, config: Config) -> None:
         self._config = config
         block = block_of(config)
         if self.task is not None and (block is None or self.task.needs_restart(block)):
-            await self.task.close(remove_addresses=block is None)
+            await self.task.close(remove_addresses=block is None, still_served=served_addresses(config))
             self.task = None
         if block is None:
             await self._condition.end()
@@ -157,6 +160,14 @@ class Announcer(Component):
                 obstacle = self.task.vips.obstacle_of(address)
                 export = None if state in VISIBLE else self.task.export_of(address)
                 yield HeldAddress(address, AddressState(state.value), obstacle=obstacle, export=export)
+
+    def unmanaged_exports(self) -> set[Address]:
+        """Return the addresses of virtual servers that are exported, but in no `prefix`."""
+        if self.task is None:
+            return set()
+        unmanaged = self.task.addresses.served - self.task.vips.policies.keys()
+        exported = frozenset().union(*self.task.routing.exports.values())
+        return {address for address in unmanaged if address in exported}
 
     def forget_withdrawals(self, since: float) -> None:
         """Drop the hold-down and the damping of withdrawals whose cause, a new configuration, is undone."""
@@ -242,13 +253,13 @@ class AnnouncerTask:
             start_loop(self.routing.run, "routing monitor"),
         ]
 
-    async def close(self, *, remove_addresses: bool) -> None:
+    async def close(self, *, remove_addresses: bool, still_served: Collection[Address] = ()) -> None:
         asyncio.get_running_loop().remove_reader(self._listener)
         await cancel_and_wait(self._tasks)
         self.uplinks.close()
         if remove_addresses:
             with self.reporter.report_errors("remove the addresses", "they stay"):
-                await self.addresses.remove_all()
+                await self.addresses.remove_all(still_served)
                 self.vips.policies = {}
         await self._write_status(running=False)
         self.reporter.condition.forget()
@@ -268,7 +279,9 @@ class AnnouncerTask:
         self.uplinks.configure(block)
         self.routing.configure(block)
         self.vips.configure(config, block, self.addresses.announced_by_host())
-        self.addresses.configure(reserved_addresses(config, block, self.vips.configured))
+        self.addresses.configure(
+            reserved_addresses(config, block, self.vips.configured), served_addresses(config)
+        )
         self.wake()
 
     def wake(self) -> None:
@@ -286,6 +299,17 @@ class AnnouncerTask:
             return Export(export.state, f"{export.evidence}; {address} is also on {', '.join(others)}")
         return export
 
+    def _unverified_withdrawals(self) -> Iterator[Problem]:
+        """Yield the withdrawn addresses that the routing daemon may export from another interface."""
+        for address, state in self.vips.states().items():
+            if state in VISIBLE or not self.addresses.other_interfaces(address):
+                continue
+            export = self.export_of(address)
+            if export.state is ExportState.NOT_VERIFIED:
+                what = "is withdrawn, but the routing daemon may export it from another interface"
+                remedy = "make that the `interface` of bgp_announcer, or let it ask the `routing_daemon`"
+                yield Problem("address_misplaced", what, f"VIP {address}", export.evidence, remedy)
+
     def problems(self) -> Iterator[Problem]:
         lost = {name: uplink for name, uplink in self.uplinks.status().items() if uplink["state"] != "up"}
         for name, uplink in lost.items():
@@ -298,6 +322,7 @@ class AnnouncerTask:
             evidence = "; ".join((uplink["detail"], *sessions))
             yield Problem("uplink_not_up", what, f"uplink {name}", evidence, remedy)
         yield from self.routing.problems()
+        yield from merged(self._unverified_withdrawals())
         yield from merged(
             (*self.routing.lost_sessions(lost), *self.addresses.problems(), *self.vips.problems())
         )
@@ -356,7 +381,11 @@ class AnnouncerTask:
         has_changed = self.vips.evaluate(
             self.uplinks.availability(), has_last_resort=router.lowers_preference
         )
-        if has_changed or self.addresses.needs_update:
+        if (
+            has_changed
+            or self.addresses.needs_update
+            or not self.addresses.knows_router(router.own_addresses)
+        ):
             await self.addresses.update(self.vips.announcement, router.own_addresses)
         if has_changed:
             self._changed.set()

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from keepalive_py.announcer.adoption import BGP_PORT, router_addresses
+from keepalive_py.announcer.adoption import BGP_PORT, BOUND_ADDRESS, router_addresses
 from keepalive_py.announcer.announcement import Announcement
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
@@ -20,6 +20,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Pos
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.system import log
 
 POSITIONS: Final = {
     VipState.NOT_ANNOUNCED: Position.HOLD,
@@ -53,6 +54,7 @@ class VipAddresses:
         delete_before_add: bool,
     ) -> None:
         self.needs_update = True
+        self.served: frozenset[Address] = frozenset()
         self.error = ""  # of the last update
         self._kernel = kernel
         self._reporter = reporter
@@ -74,7 +76,13 @@ class VipAddresses:
         self._of_router: set[Address] = set()
         self._drifted: frozenset[Address] = frozenset()
 
-    def configure(self, reserved: Mapping[Address, str]) -> None:
+    @property
+    def adopted(self) -> set[Address]:
+        return {address for address, _ in self._ownership.adopted}
+
+    def configure(self, reserved: Mapping[Address, str], served: frozenset[Address]) -> None:
+        """`served` are the addresses of all virtual servers."""
+        self.served = served
         self._reserved = dict(reserved)
         self._of_router.clear()
         self.needs_update = True
@@ -82,6 +90,9 @@ class VipAddresses:
     def announced_by_host(self) -> list[Address]:
         """Return the addresses that other programs have put on the interface of announced addresses."""
         return [address for address, names in self._reading.others.items() if self._interface in names]
+
+    def knows_router(self, own_addresses: frozenset[Address]) -> bool:
+        return own_addresses <= self._of_router
 
     def is_withheld(self, address: Address) -> bool:
         """Return whether an update has tried to withdraw the address, and none has announced it since."""
@@ -111,7 +122,8 @@ class VipAddresses:
             for name in self.exporting_interfaces(address):
                 is_foreign = name in self._reading.others.get(address, ())
                 is_movable = not is_foreign or (address, name) in self._reading.adopted
-                if is_movable and not self.is_withheld(address):
+                is_bound = reserved.get(address) == BOUND_ADDRESS
+                if (is_movable or is_bound) and not self.is_withheld(address):
                     continue
                 what = "cannot be withdrawn, so health and drains do not move it"
                 severity = Severity.WARNING
@@ -166,7 +178,9 @@ class VipAddresses:
         placement = self._placement
         candidates = self._adoption_candidates(positions)
         await self._reserve_session_addresses(candidates, positions)
-        placement.adoptable = {place for place in candidates if place[0] not in self._of_router}
+        movable = positions.keys() - self._reserved.keys() - self._of_router
+        await self._give_back(self.served - movable)
+        placement.adoptable = self._ownership.adopted | {place for place in candidates if place[0] in movable}
         self._log_outcome(await self._kernel.run(placement.place, positions, repair=repair))
         self._reading = placement.reading
         self._positions = positions
@@ -175,6 +189,13 @@ class VipAddresses:
             return
         for problem in self._immovable_addresses():
             self._reporter.warn_once("address_misplaced", str(problem))
+
+    async def _give_back(self, addresses: Iterable[Address]) -> None:
+        returned = self.adopted.intersection(addresses)
+        if returned:
+            await self._kernel.run(self._placement.give_back, returned)
+        for address in sorted(returned, key=str):
+            log.info(f"VIP {address} is the host's own again", address=str(address))
 
     def _adoption_candidates(self, addresses: Iterable[Address]) -> set[NamedPlace]:
         candidates = set()
@@ -205,8 +226,11 @@ class VipAddresses:
             self.needs_update = True
             self._reporter.warn_once("export_mismatch", f"Cannot switch the local routes: {error}; retrying")
 
-    async def remove_all(self) -> None:
-        """Raise KeepaliveError, OSError."""
+    async def remove_all(self, still_served: Iterable[Address] = ()) -> None:
+        """Give back the adopted addresses that are `still_served`, and remove all others. Raise
+        KeepaliveError, OSError."""
+        await self._give_back(still_served)
+        self._placement.adoptable = self._ownership.adopted
         await self._kernel.run(self._placement.place, {})
         await self._kernel.run(self._kernel.set_down, LOCAL_INTERFACE)
 

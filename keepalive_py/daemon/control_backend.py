@@ -314,7 +314,8 @@ class ControlBackend:
 
     @property
     def _drains(self) -> DrainRequests:
-        return DrainRequests(self._components.get(Node), self._balancer.event_log)
+        unmanaged_exports = self._components.get(Announcer).unmanaged_exports
+        return DrainRequests(self._components.get(Node), self._balancer.event_log, unmanaged_exports)
 
 
 def config_source(options: Options) -> Json:

@@ -15,6 +15,7 @@ from keepalive_py.kernel.host_network import Host
 from keepalive_py.problem import Problem, Severity
 
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"
+WITHDRAWN: Final = "is withdrawn on this node; the doctor has not verified that the routers have followed"
 WITHHOLDING: Final = ("address_withheld", "address_damped")  # the daemon's problems that give the reason
 
 
@@ -28,13 +29,16 @@ def withdrawn_address(
         if problem.kind in WITHHOLDING and problem.has_first_place(where):
             yield failed(Step.ADDRESS, replace(problem, where=where))
             return
-    holders = {block.not_announced_interface for block in _announcers(config)}
+    holders = {}
+    for block in _announcers(config):
+        holders[block.not_announced_interface] = WITHDRAWN
+        holders[block.drain_interface] = "is announced only as the last resort, or is draining"
     if not holders:
         return
     for index, own in host.addresses:
         link = host.links.get(index)
         if own.ip == service.address and link is not None and link.name in holders:
-            what = "is withdrawn on this node; the doctor has not verified that the routers have followed"
+            what = holders[link.name]
             remedy = "keepalive-ctl announcer status tells why, and whether it is still exported"
             yield failed(
                 Step.ADDRESS, Problem("address_withheld", what, where, f"it is on {link.name}", remedy)

@@ -4,8 +4,8 @@ An address is ours if the file says so for its interface, or if it has the kerne
 Linux 5.18) on one of our interfaces. The file is valid for one boot: addresses do not survive a reboot, and
 another program may add the same address after it.
 
-The file also lists the addresses of the host that the daemon has adopted, so that they can be withdrawn after
-a crash.
+The file also lists the addresses of the host that the daemon has adopted, with the interface that they came
+from. So they can be withdrawn after a crash, and given back.
 
 A disk that does not answer holds no address back. The record in memory counts, and the file follows.
 """

@@ -19,9 +19,10 @@ import enum
 import errno
 import os
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import NamedPlace, Ownership
 from keepalive_py.kernel.codecs import rtnetlink as wire
 from keepalive_py.kernel.codecs.rtnetlink import AddressChange
@@ -30,6 +31,8 @@ from keepalive_py.kernel.neighbours import announce
 from keepalive_py.net import Address
 
 P = TypeVar("P", bound=Hashable)
+
+UNMARKED: Final = wire.Mark(0)
 
 
 class Position(enum.Enum):
@@ -141,6 +144,7 @@ class AddressPlacement(Generic[P]):
         """
         ours, foreign, index = self._read()
         outcome = Outcome()
+        adopted = self.ownership.adopted | self.reading.adopted
         steps: list[Step] = []
         for address in [*wanted, *(address for address in ours if address not in wanted)]:
             position = wanted.get(address)
@@ -163,10 +167,28 @@ class AddressPlacement(Generic[P]):
         if steps:
             self._run(steps, index, outcome)
             ours, _, _ = self._read()
-        self._remember(lambda: self.ownership.replace_all(self.reading.added, self.reading.adopted), outcome)
+        still_adopted = [(address, name) for address, name in adopted if address in wanted or address in ours]
+        self._remember(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
         self.last = dict(wanted)
         self._announce(ours, outcome)
         return outcome
+
+    def give_back(self, addresses: Collection[Address]) -> None:
+        """Return adopted addresses to the interfaces that they came from, as the host's own. Raises
+        KeepaliveError, OSError."""
+        _, _, index = self._read()
+        origins = {place for place in self.ownership.adopted if place[0] in addresses}
+        steps = []
+        for address, origin in origins:
+            steps += _steps(address, self.reading.added.get(address, ()), None, self.mark)
+            if origin in index:
+                steps.append(Step(address, origin, True, UNMARKED))
+        outcome = Outcome()
+        self._send(steps, index, outcome)
+        if outcome.refused:
+            raise KeepaliveError("; ".join(outcome.refused))
+        added = {address: names for address, names in self.reading.added.items() if address not in addresses}
+        self._remember(lambda: self.ownership.replace_all(added, self.ownership.adopted - origins), outcome)
 
     def _announce(self, ours: Mapping[Address, frozenset[str]], outcome: Outcome) -> None:
         before, self._announced = self._announced, {}

@@ -14,6 +14,7 @@ from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Address, Endpoint, Protocol
 
 LISTENING: Final = {Protocol.TCP: "0A", Protocol.UDP: "07"}  # states in /proc/net
+NOT_CLOSING: Final = ("01", "02", "0A")  # established, connecting, listening
 
 
 class Listener(NamedTuple):
@@ -38,12 +39,12 @@ def listeners(protocol: Protocol) -> Iterator[Listener]:
 
 
 def addresses_using(port: int) -> set[Address]:
-    """Return the local addresses of the TCP sockets that have this port at either end. Raises OSError."""
+    """Return the local addresses of the open TCP sockets with this port at either end. Raises OSError."""
     ending = f":{port:04X}"
     addresses = set()
     for table in ("tcp", "tcp6"):
-        for _, local, remote, *_ in _rows(table):
-            if local.endswith(ending) or remote.endswith(ending):
+        for _, local, remote, state, *_ in _rows(table):
+            if state in NOT_CLOSING and (local.endswith(ending) or remote.endswith(ending)):
                 addresses.add(_endpoint(local).address)
     return addresses
 

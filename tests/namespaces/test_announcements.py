@@ -102,6 +102,16 @@ def test_a_drain_that_is_undone_half_way_brings_the_route_back(start):
     site.wait_next_hops(1)
 
 
+def test_a_drain_of_the_node_names_an_exported_address_outside_the_prefix(start):
+    site = start("bird-direct-lo", is_preset=True)
+    side_file = site.daemons[1].config.with_name("keepalive_py.conf")
+    side_file.write_text(side_file.read_text().replace("192.0.2.0/24", f"{site.vip}/32"))
+    site.daemons[1].reload_and_wait()
+    assert f"not verified: {site.bystander} is still exported" in site.drain(1).stdout
+    site.wait_next_hops()
+    assert site.next_hops(site.bystander) == {1}
+
+
 def test_a_silent_routing_daemon_verifies_nothing(start):
     site = start("bird-direct-lo")
     site.routers[1].control.unlink()

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,6 +34,8 @@ DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
 SUCCESS, WARNING = 0, 1  # status; bgpd warns if a neighbour was removed since it was listed
 FAMILIES: Final = {"ipv4Unicast": 4, "ipv6Unicast": 6}
+CONNECTED: Final = re.compile(r"^ +redistribute connected(?:.* route-map (\S+))?", re.MULTILINE)
+HOST_NETWORK: Final = re.compile(r"^ +network ([0-9.]+(?=/32)|\S+(?=/128))", re.MULTILINE)
 OWN_ADDRESS: Final = re.compile(r"^ +(?:bgp router-id|neighbor \S+ update-source) (\S+)", re.MULTILINE)
 
 
@@ -120,15 +122,25 @@ def parse_json(replies: Sequence[bytes]) -> list[Any]:
 def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> RouterSettings:
     """Parse `show running-config` and `show route-map`. A router ID that FRR has chosen itself does not
     count: it takes any address of `lo`, and keeps it while a session is established."""
-    has_drain_rule = False
-    for entry in re.split(r"\n (?=(?:permit|deny), sequence)", route_maps.decode(errors="replace")):
-        matches, _, rest = entry.partition("Set clauses:")
-        sets = rest.partition("Call clause:")[0].strip()
-        is_for_drain = f"interface {drain_interface}" in map(str.strip, matches.splitlines())
-        if entry.startswith("permit") and is_for_drain and sets:
-            has_drain_rule = True
-    addresses = map(address_or_none, OWN_ADDRESS.findall(config.decode(errors="replace")))
-    return RouterSettings(has_drain_rule, frozenset(filter(None, addresses)))
+    text = config.decode(errors="replace")
+    own = frozenset(filter(None, map(address_or_none, OWN_ADDRESS.findall(text))))
+    # A route by `network` wins against the redistributed one, and passes no route map with its interface.
+    by_network = set(map(address_or_none, HOST_NETWORK.findall(text))) - own
+    used = set(CONNECTED.findall(text))
+    lowering = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
+    return RouterSettings(bool(used) and used <= lowering and not by_network, own)
+
+
+def _maps_with_rule(listing: str, interface: str) -> Iterator[str]:
+    """Yield the names of the route maps that set an attribute for the routes of an interface."""
+    for route_map in listing.split("route-map: ")[1:]:
+        head, *entries = re.split(r"\n (?=(?:permit|deny), sequence)", route_map)
+        for entry in entries:
+            matches, _, rest = entry.partition("Set clauses:")
+            sets = rest.partition("Call clause:")[0].strip()
+            is_for_interface = f"interface {interface}" in map(str.strip, matches.splitlines())
+            if entry.startswith("permit") and is_for_interface and sets:
+                yield head.split()[0]
 
 
 def parse_sessions(summary: Any, bfd: dict[str, str]) -> list[Session]:

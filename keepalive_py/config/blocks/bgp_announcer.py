@@ -299,7 +299,8 @@ class BgpAnnouncer:
         Interface(),
         default=HOLD_INTERFACE,
         doc="Interface for virtual addresses that are not announced; `none` removes them. `kahold` is kept "
-        "down, so that no routing daemon exports it. Any other interface is kept up.",
+        "down, so that no routing daemon exports it. Any other interface may have further uses, and is "
+        "kept up.",
     )
     rule: QuorumRule | None = keyword(
         "rule",

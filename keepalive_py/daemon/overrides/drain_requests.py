@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
-from keepalive_py.net import parse_address
+from keepalive_py.net import Address, parse_address
+from keepalive_py.node.addresses import ExportState
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import ALL, Drain
 
@@ -20,7 +21,10 @@ Json = dict[str, Any]
 class DrainRequests:
     """Requests name a `vip`, or the `node` for all addresses. They raise ApiError."""
 
-    def __init__(self, node: Node, event_log: EventLog) -> None:
+    def __init__(
+        self, node: Node, event_log: EventLog, unmanaged_exports: Callable[[], Iterable[Address]] = tuple
+    ) -> None:
+        self._unmanaged_exports = unmanaged_exports
         self._node = node
         self._event_log = event_log
 
@@ -60,6 +64,10 @@ class DrainRequests:
             for held in reversed(self._node.addresses())  # of several holders, the first one counts
             if held.export is not None
         }
+        for vip in map(str, self._unmanaged_exports()):
+            if vip not in states:
+                evidence = f"{vip} is still exported, and in no `prefix` of bgp_announcer"
+                exports[vip] = {"state": ExportState.NOT_VERIFIED.value, "evidence": evidence}
         return [
             {
                 **_as_json(name, drain),

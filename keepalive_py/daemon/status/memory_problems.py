@@ -35,7 +35,7 @@ class MemoryProblems(Component):
         remedy = "restart the daemon without that option; --checks-only tries a file safely"
         severity = Severity.CRITICAL if self._running.config.virtual_servers else Severity.WARNING
         for address, state in self._node.states().items():
-            if state in (AddressState.SERVING, AddressState.DRAINING):
+            if state in (AddressState.SERVING, AddressState.LAST_RESORT, AddressState.DRAINING):
                 yield Problem(
                     "address_without_dataplane", what, str(address), "--dataplane memory", remedy, severity
                 )

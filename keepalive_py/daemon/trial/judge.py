@@ -305,6 +305,13 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             yield _critical(Problem("address_lost", what, where, new.obstacle, remedy))
         elif new.state is not AddressState.SERVING and _has_changed_service(after, in_use.get(address, [])):
             yield _unverified("gets no clients on this node", where, f"its state is {new.state.value}")
+    for address, new in after.addresses.items():
+        if address not in before.addresses and new.obstacle and not new.is_exclusive:
+            keys = [key for key in in_use.get(address, []) if key in before.services]
+            if any(before.services[key].is_up for key in keys):
+                what = "had a working service, and the announcer now withholds it"
+                remedy = "mend that cause, or set `rule any` in bgp_announcer"
+                yield _critical(Problem("address_lost", what, f"VIP {address}", new.obstacle, remedy))
     if before.addresses:
         known = {key.endpoint.address for key in before.services if key.endpoint is not None}
         for address in in_use:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import compress
 
 from lab.announcements.histories import World
 from lab.announcements.law import wait_for_verdicts
@@ -23,6 +25,11 @@ class Losses:
     open: int = 0
 
 
+def still_working(connections):
+    with ThreadPoolExecutor(OPEN_CONNECTIONS) as clients:
+        return list(compress(connections, clients.map(answers, connections)))
+
+
 def neighbour_losses(site, *, are_busy=True):
     """The nodes notice each change one after the other. Busy connections send meanwhile, and the others only
     at the end."""
@@ -39,7 +46,7 @@ def neighbour_losses(site, *, are_busy=True):
                 losses.attempts += 1
                 losses.new += not site.is_served(HEALTHY)
                 if are_busy:
-                    lasting = list(filter(answers, lasting))
+                    lasting = still_working(lasting)
         site.wait_next_hops(*site.numbers)
-        losses.open = OPEN_CONNECTIONS - sum(map(answers, lasting))
+        losses.open = OPEN_CONNECTIONS - len(still_working(lasting))
     return losses

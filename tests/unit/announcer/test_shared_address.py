@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from keepalive_py.announcer.routing import frr
 from keepalive_py.config.tools.lint import lint
 from keepalive_py.daemon.status.team_problems import problems_of
 from keepalive_py.health.eligibility import ServiceStatus, Tristate, VipStatus, eligibility
@@ -142,3 +143,67 @@ async def test_a_withdrawn_address_that_the_host_adds_again_is_removed(mock_daem
     lb.network.add_address(VIP, "lo")
     await lb.advance(2)
     assert lb.network.links_with(VIP) == {"kahold"}
+
+
+async def with_adopted_address(mock_daemon):
+    lb = await mock_daemon("global_defs {\n}\n")
+    lb.network.add_address(VIP, "lo")
+    await lb.reload(config("interface lo"))
+    assert await state_after(lb) == "announced"
+    return lb
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+@pytest.mark.parametrize(
+    "text",
+    [
+        config().partition("}\n")[2],
+        config("interface lo").replace("192.0.2.0/24", "198.51.100.0/24"),
+        config(f"interface lo\nrouter_id {VIP}"),
+    ],
+    ids=["no block", "another prefix", "router id"],
+)
+async def test_the_host_gets_its_address_back_if_the_announcer_lets_go_of_it(mock_daemon, text, has_moved):
+    lb = await with_adopted_address(mock_daemon)
+    if has_moved:
+        lb.fail(WEB)
+        assert await state_after(lb) == "not_announced"
+    await lb.reload(text)
+    await lb.advance(20)
+    await lb.stop()
+    assert lb.network.links_with(VIP) == {"lo"}
+
+
+async def test_an_adopted_address_follows_a_change_of_the_interface(mock_daemon):
+    lb = await with_adopted_address(mock_daemon)
+    await lb.reload(config())
+    assert await state_after(lb) == "announced"
+    assert lb.network.links_with(VIP) == {"kavip"}
+
+
+async def test_a_withdrawn_address_on_another_interface_is_a_problem(mock_daemon):
+    lb = await mock_daemon(config())
+    lb.network.add_address(VIP, "lo")
+    lb.fail(WEB)
+    await lb.advance(5)
+    (problem,) = [each for each in lb.announcer.problems() if each.kind == "address_misplaced"]
+    assert problem.evidence.endswith(f"{VIP} is also on lo")
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("  redistribute connected route-map OUT", True),
+        ("  redistribute connected", False),
+        ("  redistribute connected route-map OTHER", False),
+        (f"  network {VIP}/32", False),
+        (f"  network {VIP}/32\n  redistribute connected route-map OUT", False),
+        (" bgp router-id 10.0.0.9\n  network 10.0.0.9/32\n  redistribute connected route-map OUT", True),
+    ],
+)
+def test_frr_lowers_the_preference_only_by_a_route_map_that_the_address_passes(lines, expected):
+    route_maps = (
+        b"route-map: OUT Invoked: 0\n permit, sequence 5 Invoked 0\n  Match clauses:\n    interface kadrain\n"
+        b"  Set clauses:\n    community graceful-shutdown\n  Call clause:\n"
+    )
+    assert frr.parse_settings(lines.encode(), route_maps, "kadrain").lowers_preference == expected

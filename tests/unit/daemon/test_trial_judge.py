@@ -321,3 +321,8 @@ def test_nothing_is_said_about_what_was_so_before_or_is_in_order():
 def test_a_new_instance_and_a_firewall_mark_are_judged_too():
     by_mark = {ServiceKey(Family.INET, fwmark=7): GOOD}
     assert notes(node(more=by_mark), node(more=by_mark, held=FAULT, age=0)) == ""
+
+
+def test_a_new_announcer_must_not_withhold_an_address_that_worked():
+    assert failures(node(GOOD), node(GOOD, held=WITHDRAWN)) == ["address_lost"]
+    assert failures(node(GOOD), node(GOOD, held=ANNOUNCED)) == []
