@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.limits import rules
@@ -19,6 +19,8 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 CROWDED_SHARE: Final = 0.9  # of `max_connections`
 CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
+CALM_SHARE: Final = 0.8
+CALM_AUDITS: Final = 4  # in a row below CALM_SHARE end that earlier; fewer may all meet the low of a swing
 # A pause is so many times the processor time of the audit before it.
 URGENT_PAUSE: Final = 10
 ROUTINE_PAUSE: Final = 100
@@ -27,8 +29,27 @@ ROUTINE_INTERVAL: Final = 1.0  # s, at least
 
 class Findings(NamedTuple):
     stale: dict[str, set[bytes]]  # by set: the places without a connection
-    crowded: set[int]  # the numbers of services
+    shares: dict[int, float]  # by the number of the service: how much of its limit is in use
     cost: float  # s of processor time
+
+
+class Crowding:
+    """Decides from the audits which services are crowded."""
+
+    def __init__(self) -> None:
+        self._crowded_at: dict[int, float] = {}
+        self._calm_audits: dict[int, int] = {}
+
+    def update(self, shares: Mapping[int, float], now: float) -> set[int]:
+        """Return the numbers of the crowded services."""
+        self._crowded_at = {number: at for number, at in self._crowded_at.items() if now - at < CROWDED_TIME}
+        self._calm_audits = {number: self._calm_audits[number] + 1 for number in self._crowded_at}
+        for number, share in shares.items():
+            if share >= CROWDED_SHARE:
+                self._crowded_at[number] = now
+            if share >= CALM_SHARE:
+                self._calm_audits[number] = 0
+        return {number for number in self._crowded_at if self._calm_audits[number] < CALM_AUDITS}
 
 
 class Auditor:
@@ -41,7 +62,8 @@ class Auditor:
     def __init__(self, table: KeptTable) -> None:
         self._table = table
         self._suspects: set[int] = set()
-        self._crowded_at: dict[int, float] = {}
+        self._crowding = Crowding()
+        self._crowded: set[int] = set()
         self._urgent_due = 0.0
         self._routine_due = 0.0
 
@@ -51,7 +73,7 @@ class Auditor:
     async def audit_if_due(self, connections: OpenConnections) -> None:
         """Raises KeepaliveError, OSError."""
         now = time.monotonic()
-        numbers = self._suspects | self._crowded_at.keys()
+        numbers = self._suspects | self._crowded
         is_routine = now >= self._routine_due
         if now < self._urgent_due or not (numbers or is_routine):
             return
@@ -75,16 +97,14 @@ class Auditor:
             self._routine_due = now + max(ROUTINE_INTERVAL, ROUTINE_PAUSE * cost)
 
     async def _correct(self, findings: Findings) -> None:
-        now = time.monotonic()
-        crowded_at = {number: at for number, at in self._crowded_at.items() if now - at < CROWDED_TIME}
-        crowded_at.update(dict.fromkeys(findings.crowded, now))
+        crowded = self._crowding.update(findings.shares, time.monotonic())
 
         def write(table: NamedTable) -> None:
             assert isinstance(table, LimitTable)
-            table.correct(findings.stale, crowded_at.keys())
+            table.correct(findings.stale, crowded)
 
         await self._table.use(write)
-        self._crowded_at = crowded_at
+        self._crowded = crowded
 
 
 def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> Findings:
@@ -98,12 +118,13 @@ def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -
     }
     places = _read_places(owners, connections.namespace)
     stale = {}
-    crowded = set()
+    shares: dict[int, float] = {}
     for name, census in connections.count(owners).items():
         stale[name] = places[name] - census.unfinished
-        if census.established >= CROWDED_SHARE * owners[name].vs.max_connections:
-            crowded.add(owners[name].number)
-    return Findings(stale, crowded, time.thread_time() - began)
+        service = owners[name]
+        share = census.established / service.vs.max_connections
+        shares[service.number] = max(share, shares.get(service.number, 0.0))
+    return Findings(stale, shares, time.thread_time() - began)
 
 
 def _read_places(names: Collection[str], namespace: str | None) -> dict[str, set[bytes]]:
