@@ -11,7 +11,8 @@ no notifications. An override never adds a server to the pool that is down.
 
 An override is for one virtual server or all of them, and for one port or every port. Of several, the
 strictest applies: DISABLE, DRAIN, weight 0, another weight. Among equals it is the most specific: virtual
-server and port, virtual server, port, address alone.
+server and port, virtual server, port, address alone. A more specific one that is set later makes an
+exception, but not a team's to an operator's.
 """
 
 from __future__ import annotations
@@ -70,6 +71,11 @@ class Override:
     def is_locked_for_team(self, token: str) -> bool:
         """Tell whether an operator has taken the server out. Earlier releases stored only the name."""
         return bool(self.strictness) and not self.by_team and self.by != token
+
+    def is_exception_to(self, broader: Override) -> bool:
+        if self.by_team and not broader.by_team:
+            return False
+        return 0 < broader.created_at < self.created_at
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
@@ -133,10 +139,15 @@ class Overrides:
             return None
         name, with_port, alone = vs_name(vs), str(endpoint), str(endpoint.address)
         applying = None
+        narrower: list[Override] = []
         for key in ((name, with_port), (name, alone), ("", with_port), ("", alone)):
             override = self.by_key.get(key)
-            if override is not None and (applying is None or override.strictness > applying.strictness):
+            if override is None:
+                continue
+            is_stricter = applying is None or override.strictness > applying.strictness
+            if is_stricter and not any(other.is_exception_to(override) for other in narrower):
                 applying = override
+            narrower.append(override)
         return applying
 
     def in_grace(self, at: float) -> list[Override]:

@@ -266,14 +266,13 @@ class OverrideRequests:
                 raise out_of_scope(f"{override.by} has taken {override.server} out of {where}")
 
     def _find_prevailing(self, new: Sequence[Override], by: str) -> list[Override]:
-        """Return the overrides that would hold against the new ones. Raise ApiError if they do everywhere."""
-        if new[0].strictness:  # all have the same action and weight, and nothing brings their servers back
-            return []
+        """Return the overrides that would hold against the new ones, which all want the same. Raise ApiError
+        if they do everywhere, unless the servers are to be out: that must outlast a stricter override."""
         after = Overrides()
         after.by_key = {**self._store.overrides.by_key, **{override.key: override for override in new}}
         applying = dict.fromkeys(self._applying(after, new))
-        prevailing = [override for override in applying if permitted_weight(override, 0) != new[0].weight]
-        if prevailing and len(prevailing) == len(applying):
+        prevailing = [override for override in applying if override.wants() != new[0].wants()]
+        if prevailing and len(prevailing) == len(applying) and not new[0].strictness:
             self._refuse_locked(prevailing, by)
             others = [f"{other.wants()} for {other.whom()} by {other.by}" for other in prevailing]
             text = f"this weight would have no effect, because another override prevails: {_some_of(others)}"
@@ -282,15 +281,15 @@ class OverrideRequests:
 
     def _applying(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
         """Yield those of `overrides` that apply to the servers which the `named` ones are for."""
-        for override in named if overrides.by_key else ():
-            name = parse_name(override.server)
-            for service in self._services:
-                if override.service and override.service != vs_name(service.vs):
-                    continue
-                for endpoint in (server.rs.endpoint for server in service.servers):
-                    is_named = endpoint.address == name.address and name.port in (None, endpoint.port)
-                    if is_named and (applying := overrides.of(service.vs, endpoint)):
-                        yield applying
+        asked = Overrides()
+        asked.by_key = {override.key: override for override in named}
+        servers = {server for _, server in asked.by_key}
+        addresses = {parse_name(server).address for server in servers}
+        for service in self._narrow(self._services, servers) if overrides.by_key else ():
+            for endpoint in (server.rs.endpoint for server in service.servers):
+                is_named = endpoint.address in addresses and asked.of(service.vs, endpoint)
+                if is_named and (applying := overrides.of(service.vs, endpoint)):
+                    yield applying
 
     def _refuse_to_empty(self, new: Sequence[Override]) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""

@@ -76,7 +76,7 @@ async def test_counters_that_cannot_be_read_are_unknown(start):
     assert (await remaining(rig))[0] is None
 
 
-async def test_a_more_specific_weight_does_not_keep_a_drained_server_in_use(start):
+async def test_an_earlier_weight_does_not_keep_a_drained_server_in_use(start):
     rig = await start(TWO)
     await give(rig, "weight", f"{A}:80", weight=5)
     await give(rig, "drain", A)

@@ -197,8 +197,8 @@ async def test_orders_that_cannot_be(start: Start, more: dict[str, Any], status:
 
 async def test_an_address_takes_back_what_was_wanted_of_its_ports(start: Start) -> None:
     rig = await start(BOTH_VIPS)
-    await give(rig, "weight", A, weight=3, service="10.0.0.2")
     await give(rig, "drain", f"{A}:80")
+    await give(rig, "weight", A, weight=3, service="10.0.0.2")
     found = await lift(rig, A)
     assert [each["server"] for each in found["deleted"]] == [f"{A}:80"]
     found = await lift(rig, A, service="10.0.0.2:80")

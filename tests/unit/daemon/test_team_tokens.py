@@ -227,8 +227,8 @@ async def test_a_server_that_an_operator_has_taken_out_stays_out(rig, remote, sc
 
 
 async def test_an_answer_names_the_override_that_prevails(remote):
-    await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED)
-    weight = {"action": "weight", "weight": 5, "server": f"{SHARED}:80"}
+    await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=f"{SHARED}:80")
+    weight = {"action": "weight", "weight": 5, "server": SHARED}
 
     status, text = await remote.ask(SHOP, "POST /v1/overrides", **weight)
     assert (status, json.loads(text)["error"]["code"]) == (409, "no-effect")
@@ -237,6 +237,23 @@ async def test_an_answer_names_the_override_that_prevails(remote):
         assert [(other["action"], other["by"]) for other in json.loads(text)["prevailing"]] == [
             ("drain", "shop")
         ]
+
+
+async def test_a_drain_names_the_disable_that_prevails_and_outlasts_it(rig, remote):
+    await remote.ask(ADMIN, "POST /v1/overrides", action="disable", server=SHARED)
+    _, text = await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED)
+    assert [other["action"] for other in json.loads(text)["prevailing"]] == ["disable"]
+    await remote.ask(ADMIN, "DELETE /v1/overrides", server=SHARED)
+    assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 0
+
+
+@pytest.mark.parametrize("token", [ADMIN, SHOP], ids=["operator", "team"])
+async def test_a_later_weight_makes_an_exception_until_the_next_drain(rig, remote, token):
+    drain = {"action": "drain", "server": SHARED}
+    weight = {"action": "weight", "weight": 5, "server": f"{SHARED}:80", "service": "shop"}
+    for body, expected in ((drain, 0), (weight, 5), (drain, 0)):
+        assert (await remote.ask(token, "POST /v1/overrides", **body))[0] == 200
+        assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == expected
 
 
 async def test_an_override_stays_with_its_service_when_the_name_changes(rig, remote):
