@@ -75,3 +75,26 @@ async def test_refusals_and_the_drain_of_a_node(live_daemon, tmp_path):
     await lb.expect_announced("192.0.2.10")
     await daemon.drain("10.0.0.1", force=True)
     assert "no_server" in {problem.kind for problem in await daemon.problems()}
+
+
+async def test_a_server_of_many_services_gets_no_burst_of_checks(tmp_path):
+    waiting, counts = set(), []
+
+    async def answer(reader, writer):
+        waiting.add(writer)
+        counts.append(len(waiting))
+        await reader.readuntil(b"\r\n\r\n")
+        await asyncio.sleep(0.05)
+        waiting.remove(writer)
+        writer.write(b"HTTP/1.0 200 OK\r\n\r\n")
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        body = f"lb_algo rr\nlb_kind NAT\nprotocol TCP\nreal_server 127.0.0.1 {port} {{\n{HTTP}\n}}\n"
+        file = tmp_path / "keepalived.conf"
+        file.write_text("".join(f"virtual_server 192.0.2.{n} 80 {{\n{body}}}\n" for n in range(1, 21)))
+        results = await run_checks(load(file))
+
+    assert [each.result for each in results] == ["passed"] * 20
+    assert max(counts) <= 4

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import os
 import sys
+from collections import defaultdict
 from typing import Any
 
 import structlog
@@ -31,6 +32,7 @@ from keepalive_py.probing import Engine
 from keepalive_py.python_checks.workers import Workers
 
 EXIT_FAILED, EXIT_UNKNOWN = 1, 2
+MAX_PER_ADDRESS = 4  # checks at a time; a burst could overflow the listen queue of a healthy server
 NEEDS_DAEMON = Unknown(Reason.LOCAL_ERROR, "only the daemon follows files and BFD sessions")
 
 Row = dict[str, Any]
@@ -119,18 +121,20 @@ async def try_checks(config: Config, credentials: ScriptCredentials | None) -> l
     engine.ssl_files = config.ssl
     engine.attach(asyncio.get_running_loop())
     workers = Workers(engine, shows_output=True)
+    slots: defaultdict[object, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_PER_ADDRESS))
+
+    async def try_server(vs: VirtualServer, rs: RealServer) -> list[Row]:
+        async with slots[rs.endpoint.address]:
+            return [await try_check(engine, vs, rs, check) for check in rs.checks]
+
     try:
         await workers.prepare(config)
         await workers.wait_imported()
-        servers = (try_server(engine, vs, rs) for vs in config.virtual_servers for rs in vs.real_servers)
+        servers = (try_server(vs, rs) for vs in config.virtual_servers for rs in vs.real_servers)
         return [row for rows in await asyncio.gather(*servers) for row in rows]
     finally:
         await workers.close()
         await engine.close()
-
-
-async def try_server(engine: Engine, vs: VirtualServer, rs: RealServer) -> list[Row]:
-    return [await try_check(engine, vs, rs, check) for check in rs.checks]
 
 
 async def try_check(engine: Engine, vs: VirtualServer, rs: RealServer, check: CheckConfig) -> Row:
