@@ -1,7 +1,8 @@
-"""Keep an empty value, Python's None, from becoming the word `None` in a rendered text.
+"""Find where an empty value, Python's None, has become the word `None` in a rendered text.
 
-Wherever a template turns it into text, it becomes a mark. A comment loses the mark, and any other line with
-one is an error. Conditions and `default` still see None.
+The template is rendered once more, with a tag behind each such word. A comment loses the word. Any other line
+keeps it and gets a warning, because a node that has run with it must still start. `config render` makes
+that an error, and a reload refuses a new one.
 """
 
 from __future__ import annotations
@@ -12,9 +13,11 @@ from typing import Final
 
 from jinja2 import nodes
 
-from keepalive_py.sources.rendered import Rendered, TemplateError
+from keepalive_py.sources.rendered import EMPTY_VALUE, Rendered, TemplateError
 
-MARK: Final = "\ue002"  # from the private use area, which texts do not use
+TAG: Final = "730591826404817"  # digits pass quoting and changes of case
+MARK: Final = f"None{TAG}"
+MARKS: Final = re.compile(MARK, re.IGNORECASE)
 COMMENT: Final = re.compile(r"(^|\s)[#!]")
 FILTER: Final = "mark_empty"
 TEXT_FILTERS: Final = frozenset((
@@ -37,7 +40,7 @@ def mark_entries(value: object) -> object:
 
 
 def keeping_marks(quote: Callable[[object], str]) -> Callable[[object], str]:
-    return lambda value: MARK if MARK in str(mark(value)) else quote(value)
+    return lambda value: quote(mark(value))
 
 
 def mark_operands(node: nodes.Node) -> None:
@@ -64,13 +67,19 @@ def _marked(operand: nodes.Expr) -> nodes.Expr:
     )
 
 
-def refuse_outside_comments(made: Rendered) -> None:
-    """Remove the marks from the text. Raises TemplateError for one that is not in a comment."""
-    if MARK not in made.text:
-        return
-    for index, line in enumerate(made.text.split("\n")):
-        if MARK in line and not COMMENT.search(line.partition(MARK)[0]):
+def report(made: Rendered, marked_text: str) -> None:
+    """Remove empty values from the comments of `made`, and add a warning for each other place."""
+    marked_lines = {line.replace(TAG, ""): line for line in marked_text.split("\n") if MARKS.search(line)}
+    lines = made.text.split("\n")
+    places: list[tuple[str, int | None]] = []
+    for index, line in enumerate(lines):
+        if line not in marked_lines:
+            continue
+        pieces = MARKS.split(marked_lines[line])
+        if COMMENT.search(pieces[0]):
+            lines[index] = "".join(pieces).replace(TAG, "")
+        else:
             place = made.places[index] if index < len(made.places) else None
-            file, number = place or (made.files[0], None)
-            raise TemplateError('a value is empty: set it, or write `| default("TEXT", true)`', file, number)
-    made.text = made.text.replace(MARK, "")
+            places.append(place or (made.files[0], None))
+    made.text = "\n".join(lines)
+    made.warnings += [TemplateError(EMPTY_VALUE, *place).warning() for place in dict.fromkeys(places)]

@@ -21,6 +21,7 @@ SourceLine = tuple[str, int]  # a file and a line of it
 
 BUNDLED: Final = os.path.join(os.path.dirname(__file__), "templates")
 SUFFIXES: Final = (".j2", ".jinja2", ".jinja")
+EMPTY_VALUE: Final = 'a value is empty: set it, or write `| default("TEXT", true)`'
 
 
 class TemplateError(Exception):
@@ -44,6 +45,18 @@ class TemplateError(Exception):
         return replace(
             self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK, may_recur=may_recur
         )
+
+
+def refuse_empty_value(diagnostic: Diagnostic) -> Diagnostic:
+    """Return the warning of an empty value as an error, and any other diagnostic as it is."""
+    if not diagnostic.summary.endswith(EMPTY_VALUE):
+        return diagnostic
+    return replace(diagnostic, severity=Severity.ERROR, exit_class=ExitClass.GENERAL)
+
+
+def is_bundled(path: str) -> bool:
+    """Tell whether a file is a template of keepalive-py, also of a release that was installed elsewhere."""
+    return os.path.dirname(path).endswith("/keepalive_py/sources/templates")
 
 
 def encode_mistake(mistake: Diagnostic) -> list[str | int]:

@@ -12,6 +12,7 @@ result (a template that compares its own output), diagnostics point to the rende
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import re
@@ -55,7 +56,9 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
         result.text = workshop.run(variables)
         result.places = workshop.places(variables, result.text)
         _judge_characters(result)
-        empty_values.refuse_outside_comments(result)
+        if "none" in result.text.lower():
+            with contextlib.suppress(TemplateError):  # a template may depend on the very word
+                empty_values.report(result, workshop.run(variables, _EmptyValuesEnvironment(workshop)))
         if is_empty_used(pools):
             result.text += ALLOW_EMPTY
     except TemplateError as error:
@@ -196,10 +199,8 @@ class _Environment(ImmutableSandboxedEnvironment):
             lstrip_blocks=True,
             keep_trailing_newline=True,
             cache_size=0,
-            finalize=empty_values.mark,
         )
-        self.filters.update({name: empty_values.keeping_marks(each) for name, each in FILTERS.items()})
-        self.filters[empty_values.FILTER] = empty_values.mark_entries
+        self.filters.update(FILTERS)
         self.tests["service_name"] = lambda text: NAME.fullmatch(str(text)) is not None
         self.end = math.inf  # when rendering is given up, in seconds of `time.monotonic`
 
@@ -207,7 +208,6 @@ class _Environment(ImmutableSandboxedEnvironment):
         """Add a check of the time to each loop and macro: a thread that renders cannot be ended in
         another way."""
         tree = super()._parse(source, name, filename)
-        empty_values.mark_operands(tree)
         for loop in tree.body:
             if _turns(loop) > MAX_TURNS:
                 raise TemplateError(
@@ -231,6 +231,21 @@ class _Environment(ImmutableSandboxedEnvironment):
     def turn(self) -> None:
         if time.monotonic() > self.end:
             raise jinja2.TemplateRuntimeError(f"takes more than {RENDER_TIMEOUT:g} s")
+
+
+class _EmptyValuesEnvironment(_Environment):
+    """An environment whose output has a mark for each empty value."""
+
+    def __init__(self, workshop: _Workshop) -> None:
+        super().__init__(workshop)
+        self.finalize = empty_values.mark
+        self.filters.update({name: empty_values.keeping_marks(each) for name, each in FILTERS.items()})
+        self.filters[empty_values.FILTER] = empty_values.mark_entries
+
+    def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
+        tree = super()._parse(source, name, filename)
+        empty_values.mark_operands(tree)
+        return tree
 
 
 class _MarkedEnvironment(_Environment):

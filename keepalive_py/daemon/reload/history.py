@@ -3,6 +3,7 @@ with."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -13,6 +14,8 @@ from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
 from keepalive_py.daemon.reload.pool_update import with_pools
 from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.dataclasses import replace
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.sources.rendered import is_bundled
 from keepalive_py.system import disk, log
 from keepalive_py.system.saved_pools import read_pools
 from keepalive_py.system.state_directory import StateDirectory, state_directory
@@ -28,8 +31,7 @@ def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
     loaded = load(options, known=KnownBlocks())
     generations = Generations(state_directory(options, read_only=read_only), options.config_history)
     pin = generations.pin()
-    state = generations.directory.path
-    if pin is not None and pin.digest in (loaded.capture.digest, loaded.capture.digest_without_pools(state)):
+    if pin is not None and pin.digest in _possible_pin_digests(loaded.capture, generations):
         why = f"an operator went back to generation {pin.generation}, and the files did not change since"
         pinned = load_generation(options, generations, pin.generation, loaded, why)
         return loaded if pinned is None else replace(pinned, pinned=True)
@@ -44,6 +46,32 @@ def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
     verdict = judge(options, good, replace(loaded, references=()) if is_elsewhere else loaded, is_start=True)
     why = str(verdict.pending or verdict.refusal)
     return replace(good, why=why) if why else loaded
+
+
+def _pin_digest(files: ConfigSnapshot, state: str, bundled: dict[str, str]) -> str:
+    """Hash the operator's files with `bundled` in place of our templates, which an upgrade changes."""
+    if files.inputs is not None:
+        own = {path: text for path, text in files.inputs.texts.items() if not is_bundled(path)}
+        files = replace(files, inputs=files.inputs._replace(texts=own | bundled))
+    return files.digest_without_pools(state)
+
+
+def _possible_pin_digests(files: ConfigSnapshot, generations: Generations) -> Iterator[str]:
+    """Yield the digests that this release and earlier ones give these files in a pin."""
+    state = generations.directory.path
+    yield _pin_digest(files, state, {})
+    yield files.digest_without_pools(state)
+    yield files.digest
+    if files.inputs is None or not any(map(is_bundled, files.inputs.texts)):
+        return
+    # Up to 0.6.0 the bundled template of that time counted, and the side file beside the values did not.
+    if files.extra is None:
+        files = replace(files, texts={})
+    for generation in generations.all():
+        saved = generations.texts(generation.number)
+        inputs = saved.inputs.texts if saved and saved.inputs else {}
+        if bundled := {path: text for path, text in inputs.items() if is_bundled(path)}:
+            yield _pin_digest(files, state, bundled)
 
 
 def load_generation(
@@ -94,7 +122,7 @@ class ConfigHistory:
 
     def _add(self, loaded: LoadedConfig, config: Config, applied_at: float) -> Generation | None:
         files = loaded.instead_of
-        digest = files.capture.digest_without_pools(self._directory.path) if files and loaded.pinned else ""
+        digest = _pin_digest(files.capture, self._directory.path, {}) if files and loaded.pinned else ""
         self.generations.set_pin(Pin(loaded.generation, digest) if digest else None)
         services = config.virtual_servers
         servers = sum(len(vs.real_servers) for vs in services)

@@ -1,11 +1,17 @@
-"""The bundled template reaches the whole language, and no template writes `None`."""
+"""The bundled template reaches the whole language, and no template writes `None` unnoticed."""
 
 import pytest
 
+from keepalive_py.cli import ctl
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.generations import Pin
+from keepalive_py.daemon.reload.history import ConfigHistory, load_at_start
 from keepalive_py.daemon.reload.loading import load
+from keepalive_py.daemon.reload.reload_checks import judge, start_obstacle
+from keepalive_py.dataclasses import replace
 from keepalive_py.sources.rendered import find_template
 from keepalive_py.sources.template import rendered
+from keepalive_py.system.state_directory import state_directory
 
 VALUES = """
 method: FULLNAT
@@ -67,11 +73,55 @@ def render(directory, text):
         "'{}'.format(path)",
     ],
 )
-def test_an_empty_value_is_an_error_at_its_line(tmp_path, expression):
-    error = render(tmp_path, f"url {{\npath {{{{ {expression} }}}}\n}}\n").error
+def test_an_empty_value_is_reported_at_its_line(tmp_path, expression):
+    (error,) = render(tmp_path, f"url {{\npath {{{{ {expression} }}}}\n}}\n").warnings
     assert (error.subject.line, error.summary.partition(":")[0]) == (2, "a value is empty")
 
 
 def test_comments_conditions_and_defaults_take_an_empty_value(tmp_path):
     text = "{{ path | default('/', true) }} {{ path is none }} {{ 7 % 4 }} #{{ path }}"
     assert render(tmp_path, text).text == "/ True 3 #"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["{{ path | replace('None', '') }}", "{% set p = path | string %}{{ p if p != 'None' else '' }}"],
+)
+def test_a_template_may_deal_with_the_word_itself(tmp_path, text):
+    result = render(tmp_path, f"none /{text}")
+    assert (result.text, result.warnings) == ("none /", [])
+
+
+def test_a_node_starts_with_an_empty_value_that_render_and_reloads_refuse(tmp_path, capsys):
+    template, values = render(tmp_path, "global_defs {\nrouter_id {{ path | lower }}\n}\n").files
+    options = Options(template=template, values=values, strict=True)
+    empty = load_at_start(options)
+    assert (start_obstacle(options, empty), empty.settings.router_id) == ("", "none")
+    assert not judge(options, empty, empty).refusal
+
+    for command, status in {"render": 1, "check": 0}.items():  # a rendered unit starts only after `check`
+        assert ctl.main(["config", command, "-t", template, "-v", values]) == status
+        assert "a value is empty" in "".join(capsys.readouterr())
+    (tmp_path / "v.yaml").write_text("path: lb1\n")
+    assert "a value is empty" in judge(options, load(options), empty).refusal
+
+
+async def test_a_rollback_outlasts_an_upgrade_of_the_bundled_template(tmp_path):
+    former = tmp_path / "keepalive_py/sources/templates/cluster.conf.j2"
+    former.parent.mkdir(parents=True)
+    former.write_text("global_defs {\nrouter_id good\n}\n")
+    (values := tmp_path / "values.yaml").write_text(VALUES)
+    (side := tmp_path / "keepalive_py.conf").write_text(SIDE)
+    state = f"{tmp_path}/state"
+    old = Options(template=str(former), values=str(values), config_id="lb1", state_directory=state)
+    new = replace(old, template=find_template("cluster.conf.j2"))
+    history = ConfigHistory(state_directory(old), 10)
+    await history.save(first := load(old), 1.0)
+    history.generations.set_pin(Pin(1, first.capture.digest_without_pools(state)))  # as 0.6.0 does
+
+    upgraded = load_at_start(new)
+    assert (upgraded.pinned, upgraded.settings.router_id) == (True, "good")
+    await history.save(upgraded, 2.0)
+    assert load_at_start(new).pinned
+    side.write_text("# edited\n")
+    assert not load_at_start(new).pinned

@@ -11,10 +11,11 @@ from keepalive_py.cli.commands.config.check import checkout_argument
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.cli.reading import load_with_tokens, with_checkout
+from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.sources.rendered import find_template
+from keepalive_py.sources.rendered import find_template, refuse_empty_value
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -44,6 +45,10 @@ def run(args: argparse.Namespace) -> int:
     result = render_limited(template, values, args.node)
     if result.error is not None:
         print_diagnostics([*result.warnings, result.error], sys.stderr)
+        return 1
+    mistakes = list(map(refuse_empty_value, result.warnings))
+    if any(each.severity is Severity.ERROR for each in mistakes):
+        print_diagnostics(mistakes, sys.stderr)
         return 1
     if not args.check:  # which reports them itself
         print_diagnostics(result.warnings, sys.stderr)
