@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import codecs
 import re
+import time
 import warnings
 from functools import lru_cache
 from typing import Any, Final
@@ -80,6 +81,7 @@ TOKEN: Final = re.compile(
 )
 MAX_SIZE: Final = 200_000  # of a pattern with its repetitions written out, as `regex` compiles it
 ITEM: Final = r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}|\(\?#[^)]*\)|\[\^?\]?(?:\\.|[^]\\])*\]|\\.|."
+MAX_STRETCH: Final = 8  # of the time limit of a search on a busy node
 
 
 class UnusablePattern(ValueError):
@@ -103,14 +105,14 @@ class Pattern:
     ) -> bool | int:
         """Return whether a match starts at one of the byte offsets `first`..`last`. If `body` is only the
         beginning and does not decide, return the offset from which to search when there is more. Raise
-        TooSlow after `timeout` seconds of CPU time of the process."""
+        TooSlow after about `timeout` seconds of CPU time."""
         text: Any = body
         start = first
         if self.characters:
             decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
             text, start = decoder.decode(body, is_whole), len(body[:first].decode("utf-8", "surrogateescape"))
         try:
-            match = self.compiled.search(text, start, timeout=timeout, partial=not is_whole)
+            match = self._search_within(timeout, text, start, is_partial=not is_whole)
         except (TimeoutError, MemoryError):  # `regex` uses up to 1 GB for backtracking
             raise TooSlow(timeout) from None
         if match is None and is_whole:
@@ -124,6 +126,20 @@ class Pattern:
         # `$` and `\b` would take the end of the text for that of the body.
         is_certain = is_whole or (match is not None and not match.partial and match.end() < len(text) - 1)
         return True if is_certain else max(first, int(offset))
+
+    def _search_within(self, timeout: float, text: Any, start: int, *, is_partial: bool) -> Any:
+        """Raise TimeoutError. Depending on its version, `regex` counts the time of day or the CPU time of all
+        threads. A busy node must not blame a server for that, so a search that got less than half of its
+        time begins again with twice the limit."""
+        limit = timeout
+        while True:
+            began = time.thread_time()
+            try:
+                return self.compiled.search(text, start, timeout=limit, partial=is_partial)
+            except TimeoutError:
+                if time.thread_time() - began >= timeout / 2 or limit >= MAX_STRETCH * timeout:
+                    raise
+            limit *= 2
 
 
 @lru_cache(maxsize=4096)
