@@ -444,8 +444,11 @@ async def test_a_number_in_a_file_moves_the_weight_or_takes_out(start: Start, tm
     assert await rig.table() == {SERVICE: {f"{A}:80": 15}}
 
 
-async def test_ha_suspend_freezes_servers_while_the_address_is_elsewhere(start: Start) -> None:
+async def test_ha_suspend_freezes_servers_while_the_address_is_elsewhere(start: Start, monkeypatch) -> None:
     rig = await start(virtual_server(A, B, more="ha_suspend"))
+    engine = type(rig.balancer.engine)
+    resume = engine.resume  # it would run the real checks at once, but the test gives the verdicts
+    monkeypatch.setattr(engine, "resume", lambda self, subscription: resume(self, subscription, 1e6))
     assert f"Deactivating healthchecker for service [{A}]:tcp:80 for VS [10.0.0.1]:tcp:80" in rig.lines
     await rig.fails(A)
     assert await rig.table() == {SERVICE: {f"{A}:80": 1, f"{B}:80": 1}}
