@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 
+from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load, main_directory, read
 from keepalive_py.dataclasses import replace
@@ -36,11 +37,14 @@ def is_single_file(options: Options, directory: str) -> bool:
     return any(map(FileSystem().glob, patterns)) and not any(map(checkout.glob, patterns))
 
 
-def load_with_tokens(options: Options) -> LoadedConfig:
+def load_with_tokens(options: Options, *, only_warns: bool = False) -> LoadedConfig:
     """Load a configuration, and add the mistakes in its tokens file."""
     ready = load(options)
     if ready.config is None or "control" not in ready.config.extensions:
         return ready
     from keepalive_py.control.http.tokens import examine_tokens  # imports hashlib
 
-    return replace(ready, diagnostics=(*ready.diagnostics, *examine_tokens(ready.config)))
+    mistakes = list(examine_tokens(ready.config))
+    if only_warns:
+        mistakes = [replace(mistake, severity=Severity.WARNING, exit_class=None) for mistake in mistakes]
+    return replace(ready, diagnostics=(*ready.diagnostics, *mistakes))

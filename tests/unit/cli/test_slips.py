@@ -126,6 +126,15 @@ def test_tokens_take_comments_and_are_tested(capsys):
     assert "tokens:1:" in capsys.readouterr().err
 
 
+def test_broken_tokens_do_not_keep_the_unit_of_a_template_from_starting(capsys):
+    text = CONTROL.format(9443, write("tokens", f"a admin {TOKEN}\n")) + GOOD
+    write("lb.conf", text)
+    write("lb.conf.j2", text)
+    assert ctl.main(["config", "check", "--template", "lb.conf.j2"]) == 0
+    assert "tokens:1" in "".join(capsys.readouterr())
+    assert ctl.main(["config", "check", "lb.conf"]) == 5
+
+
 async def test_an_edit_that_leaves_the_tokens_broken_refuses_a_reload(live_daemon, unused_tcp_port):
     tokens = write("tokens", f"a operator {TOKEN}\n")
     lb = await live_daemon(CONTROL.format(unused_tcp_port, tokens) + GOOD)

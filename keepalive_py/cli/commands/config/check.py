@@ -87,7 +87,9 @@ def format_arguments(parser: argparse.ArgumentParser) -> None:
 
 def check(arguments: argparse.Namespace) -> int:
     """Return the exit status of `keepalived -t`, but 5 if the file does not exist."""
-    ready = load_with_tokens(options_of(arguments, arguments.file))
+    options = options_of(arguments, arguments.file)
+    # The unit of a template starts only if this command passes, and a node balances without its tokens.
+    ready = load_with_tokens(options, only_warns=bool(options.template))
     status = ready.exit_status_of_test or (5 if ready.config is None else 0)
     if arguments.format in FORMATS:
         print(FORMATS[arguments.format](ready.diagnostics), end="")
