@@ -25,6 +25,7 @@ def test_persistent_clients_stay_when_the_rules_of_an_earlier_release_are_renewe
             objects.add(frame(table.contents.kinds, renews))
             objects.add(services.objects_of(placed._replace(renews=renews)))
         table.transact(list(table.codec.changes(now, earlier)))
+    with contextlib.closing(ServiceTable(str(chain.node.path))) as table:  # the first trusts its own writes
         assert [each.renews for each in table.read().services.values()] == [False]
         chain.run(*blocks)
         assert list(table.read().services.values()) == [placed]
