@@ -25,7 +25,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Vip:
-    """A virtual address of which `at_least` services need their quorum (0: all; None: it has no `rule`).
+    """A virtual address of which `at_least` services need their quorum (0: all; None: `rule auto`).
     `missing` are services that its `vip` block names and that are not configured."""
 
     address: Address
@@ -69,9 +69,8 @@ def _vip(
     exception: AnnouncedVip | None,
 ) -> Vip:
     rule = block.rule if exception is None or exception.rule is None else exception.rule
-    at_least = None if rule is None else rule.at_least
     if exception is None or not exception.services:
-        return Vip(address, at_least, tuple(targets))
+        return Vip(address, rule.at_least, tuple(targets))
     selected: list[Target] = []
     missing: list[str] = []
     for name in exception.services:
@@ -79,7 +78,7 @@ def _vip(
         selected += named
         if not named:
             missing.append(str(name))
-    return Vip(address, at_least, tuple(selected), tuple(missing))
+    return Vip(address, rule.at_least, tuple(selected), tuple(missing))
 
 
 def _named(name: ServiceName, targets: list[Target], marks: Mapping[int, list[Target]]) -> Iterator[Target]:

@@ -84,23 +84,26 @@ class PrefixKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class QuorumRule:
-    """The number of services of a virtual address that need quorum. `at_least` 0: all of them."""
+    """The number of services of a virtual address that need quorum. `at_least` 0: all of them; None: all of
+    one name."""
 
-    at_least: int = 0
+    at_least: int | None = 0
 
     def __str__(self) -> str:
-        return {0: "all", 1: "any"}.get(self.at_least, f"at_least {self.at_least}")
+        return {None: "auto", 0: "all", 1: "any"}.get(self.at_least, f"at_least {self.at_least}")
 
 
 @dataclass(frozen=True, slots=True)
 class RuleKind(Kind):
-    name: str = "all | any | at_least N"
+    name: str = "auto | all | any | at_least N"
 
     def surplus(self, line: LogicalLine) -> list[str]:
         return line.texts[3 if line.text(1) == "at_least" else 2 :]
 
     def parse(self, line: LogicalLine) -> QuorumRule:
         word = only_word(line, self.name)
+        if word == "auto":
+            return QuorumRule(None)
         if word in ("all", "any"):
             return QuorumRule(int(word == "any"))
         if word == "at_least":
@@ -302,12 +305,11 @@ class BgpAnnouncer:
         "down, so that no routing daemon exports it. Any other interface may have further uses, and is "
         "kept up.",
     )
-    rule: QuorumRule | None = keyword(
+    rule: QuorumRule = keyword(
         "rule",
         RuleKind(),
-        default=None,
-        default_text="all of one name",
-        doc="Number of services of an address that need quorum. Without it, the services of one `name` are "
+        default=QuorumRule(None),
+        doc="Number of services of an address that need quorum. With `auto`, the services of one `name` are "
         "enough, and an address that works only in part is announced as the last resort.",
     )
     sorry_counts: bool = keyword(

@@ -287,7 +287,11 @@ def _same_service_twice(config: Config) -> Iterator[Diagnostic]:
 def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
     """Without a last resort, one service's failure withdraws the address of the others."""
     for block in config.extensions.get("bgp_announcer", ()):
-        if not isinstance(block, BgpAnnouncer) or block.rule is not None or block.describes_routing_daemon:
+        if (
+            not isinstance(block, BgpAnnouncer)
+            or block.rule.at_least is not None
+            or block.describes_routing_daemon
+        ):
             continue
         named = {vip.address for vip in block.vips}
         decided = {vip.address for vip in block.vips if vip.rule is not None or len(vip.services) == 1}
