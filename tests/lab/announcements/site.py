@@ -7,6 +7,7 @@ import atexit
 import contextlib
 import functools
 import json
+import os
 import shutil
 import signal
 import socket
@@ -30,6 +31,8 @@ BYSTANDER_PORT = 8080  # of another address, whose pool never fails
 TIMEOUT = 60.0  # s
 CLIENT_TIMEOUT = 5.0  # s
 CLIENTS = 24  # so many that each next hop gets one
+# On the host's files in the test kernel, bgpd cannot reach zebra's socket, and exports each `network`.
+TEMPORARY = "/run" if os.environ.get("KEEPALIVE_BOOTED") else None
 
 SERVICE = """
 virtual_server {address} {port} {{
@@ -177,7 +180,7 @@ class Site(contextlib.ExitStack):
         self.wait_announced()
 
     def build(self):
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(dir=TEMPORARY)))
         self.directory.chmod(0o755)  # FRR has its own user
         self.preload = None
         if self.is_upgraded:
