@@ -35,7 +35,8 @@ class LogRouter:
             handler.write(line)
 
     def error(self, line: LogLine) -> None:
-        self.last_error = line.text
+        if isinstance(line, LogLine):  # a program that embeds us may have replaced structlog's processors
+            self.last_error = line.text
         self.write(line)
 
     debug = info = warning = critical = write
