@@ -12,6 +12,7 @@ import contextlib
 import os
 import re
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TextIO, cast
 
@@ -25,6 +26,7 @@ KEPT_CHARACTERS: Final = "\n\t"
 COLOUR: Final = re.compile(
     r"(\x1b\[(?:0|1|3[1-6]|90|1;3[1-6])m)"
 )  # written by `Colorizer` and `config.tools.render`
+KEPT_STREAMS: Final = 256
 CLEAR: Final = "\x1b[H\x1b[2J"
 
 
@@ -57,14 +59,25 @@ def escape_lines(text: str) -> str:
     return "\r\n".join(printable(line, limit=None, keep=KEPT_CHARACTERS) for line in text.split("\r\n"))
 
 
+# In Python 3.11, `print` holds no reference to sys.stdout. A program that runs `main`
+# beside other threads would crash if a stream were freed while one of them prints to it.
+_recent_streams: deque[SafeStream] = deque(maxlen=KEPT_STREAMS)
+
+
+def _make_safe(stream: TextIO) -> TextIO:
+    safe = SafeStream(stream)
+    _recent_streams.append(safe)
+    return cast(TextIO, safe)
+
+
 @contextlib.contextmanager
 def safe_output() -> Iterator[None]:
     """Escape printed text until the end of the block. A closed stream (None) stays closed."""
     with contextlib.ExitStack() as stack:
         if sys.stdout is not None:
-            stack.enter_context(contextlib.redirect_stdout(cast(TextIO, SafeStream(sys.stdout))))
+            stack.enter_context(contextlib.redirect_stdout(_make_safe(sys.stdout)))
         if sys.stderr is not None:
-            stack.enter_context(contextlib.redirect_stderr(cast(TextIO, SafeStream(sys.stderr))))
+            stack.enter_context(contextlib.redirect_stderr(_make_safe(sys.stderr)))
         yield
 
 

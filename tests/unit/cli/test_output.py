@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import json
+import subprocess
 import sys
 from collections.abc import Callable, Sequence
 
@@ -145,3 +146,29 @@ def test_the_history_counts_one_service_in_the_singular():
     generation = {"number": 1, "applied_at": 0, "digest": "", "origin": "files", "services": 1, "servers": 3}
 
     assert history_line(generation).endswith("  1 service, 3 servers")
+
+
+PRINTS_WHILE_A_COMMAND_ENDS = """
+import threading
+from keepalive_py.cli.output import safe_output
+
+has_begun, has_ended = threading.Event(), threading.Event()
+
+class SlowText:
+    def __str__(self):
+        has_begun.set()
+        has_ended.wait()
+        return "a line of the log"
+
+with safe_output():
+    threading.Thread(target=print, args=(SlowText(),)).start()
+    has_begun.wait()
+has_ended.set()
+"""
+
+
+def test_another_thread_may_print_while_a_command_ends():
+    """The development mode overwrites freed memory."""
+    words = [sys.executable, "-X", "dev", "-c", PRINTS_WHILE_A_COMMAND_ENDS]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120)
+    assert (done.returncode, done.stdout) == (0, "a line of the log\n"), done.stderr
