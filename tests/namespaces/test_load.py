@@ -64,8 +64,14 @@ def seconds_left_of_udp_flows(site):
     return [int(line.split()[2]) for line in lines]
 
 
+def forget_first_client(site):
+    """Its closed connection has a local port, so the kernel would refuse one entry of `fill_table`."""
+    site.node.output(["conntrack", "-F"], limit=120)
+
+
 def test_the_service_that_is_short_of_ports_gets_shorter_timeouts(site):
     site.run(configuration(FIXED, addresses=1))
+    forget_first_client(site)
     fill_table(site.node, 1000, addresses=1, timeout=100_000)  # TCP, idle for days
     fill_table(site.node, 30_000, addresses=1, timeout=230, protocol=UDP)
     fill_table(site.node, 90_000, addresses=1, timeout=400, protocol=UDP, skipped=30_000)  # not idle
@@ -92,6 +98,7 @@ def test_the_service_that_is_short_of_ports_gets_shorter_timeouts(site):
 
 def test_idle_connections_stay_while_ports_are_left(site):
     site.run(configuration(FIXED, addresses=1))
+    forget_first_client(site)
     fill_table(site.node, 120_000, addresses=1, timeout=100_000)
     eventually(
         lambda: "93%" in str(site.problems().get("local_address_full")), within=90, what=site.daemon.tail
