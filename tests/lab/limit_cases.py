@@ -86,7 +86,7 @@ def has_service_in(node, name):
 def wait_settled(node, places):
     """Just after connections have closed, clients without a place may pass."""
     eventually(lambda: count_places(node) == places, within=PATIENCE, what="the ends")
-    eventually(lambda: not has_service_in(node, rules.CHURNING), within=PATIENCE, what="the sweep")
+    eventually(lambda: not has_service_in(node, rules.CHURNING[0]), within=PATIENCE, what="the sweep")
 
 
 def dropped(chain, name, keyword):
@@ -183,6 +183,23 @@ def test_places_without_a_connection_are_freed_when_a_client_needs_them(chain, m
 
     fill(chain, 3)
     assert all(map(ask, held))
+
+
+def test_a_few_closes_let_no_crowd_pass(chain):
+    """Without the daemon, only the rules can bound the burst."""
+    chain.run(service(4, 80, "max_connections 40"))
+    leaving = knock(chain, 6, 6)
+    crowd = chain.client.call(lambda: [socket.socket() for _ in range(200)])
+    chain.daemon.kill()
+    with contextlib.ExitStack() as stack:
+        for connection in leaving:
+            reset(connection)
+        for client in crowd:
+            stack.enter_context(client).setblocking(False)
+            client.connect_ex((VIP[4], 80))
+        eventually(lambda: len(answered(crowd, "TCP")) >= 40, within=PATIENCE, what="the crowd")
+        time.sleep(SILENCE)
+        assert len(answered(crowd, "TCP")) <= 40 + 3 * len(leaving)
 
 
 def test_half_open_connections_lose_their_places_and_established_ones_do_not(chain):

@@ -39,6 +39,15 @@ def test_a_crowded_service_lets_nobody_pass_when_connections_close(chain):
     fill(chain, 1)
 
 
+def test_no_service_stays_crowded_without_the_daemon(chain):
+    chain.run(service(4, 80, "max_connections 10"))
+    held = fill(chain, 10)
+    eventually(lambda: has_service_in(chain.node, rules.CROWDED), within=PATIENCE, what="the count")
+    chain.daemon.kill()
+    eventually(lambda: not has_service_in(chain.node, rules.CROWDED), within=PATIENCE, what="the lease")
+    assert count_places(chain.node) == len(held)
+
+
 def test_a_rate_allows_the_clients_of_a_whole_second_at_once(chain):
     chain.run(service(4, 80, "max_connection_rate 40"))
     knock(chain, 40, 40)

@@ -7,5 +7,6 @@
 | `connections` | reads the kernel's connections of these services |
 | `table` | writes the table, and enters the connections that are open already |
 | `audit` | corrects it by the kernel's connections |
+| `crowding` | counts the clients of a service whose set is full |
 | `component` | keeps it as a part of the daemon, and reports the drops |
 """

@@ -5,65 +5,41 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.connections import OpenConnections
+from keepalive_py.dataplane.limits.crowding import Crowding
 from keepalive_py.dataplane.limits.services import LimitedService
 from keepalive_py.dataplane.limits.table import LimitTable
 from keepalive_py.dataplane.table_keeper import KeptTable
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
+from keepalive_py.system.pacing import FOLLOW_UP, ROUTINE, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
-CROWDED_SHARE: Final = 0.9  # of `max_connections`
-CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
-CALM_SHARE: Final = 0.8
-CALM_AUDITS: Final = 4  # in a row below CALM_SHARE end that earlier; fewer may all meet the low of a swing
-# A pause is so many times the processor time of the audit before it.
-URGENT_PAUSE: Final = 10
-ROUTINE_PAUSE: Final = 100
-ROUTINE_INTERVAL: Final = 1.0  # s, at least
+MISLEADING_SHARE: Final = 0.1  # of `max_connections`; so many stale places make a calm service look crowded
 
 
 class Findings(NamedTuple):
     stale: dict[str, set[bytes]]  # by set: the places without a connection
-    shares: dict[int, float]  # by the number of the service: how much of its limit is in use
     cost: float  # s of processor time
-
-
-class Crowding:
-    """Decides from the audits which services are crowded."""
-
-    def __init__(self) -> None:
-        self._crowded_at: dict[int, float] = {}
-        self._calm_audits: dict[int, int] = {}
-
-    def update(self, shares: Mapping[int, float], now: float) -> set[int]:
-        """Return the numbers of the crowded services."""
-        self._crowded_at = {number: at for number, at in self._crowded_at.items() if now - at < CROWDED_TIME}
-        self._calm_audits = {number: self._calm_audits[number] + 1 for number in self._crowded_at}
-        for number, share in shares.items():
-            if share >= CROWDED_SHARE:
-                self._crowded_at[number] = now
-            if share >= CALM_SHARE:
-                self._calm_audits[number] = 0
-        return {number for number in self._crowded_at if self._calm_audits[number] < CALM_AUDITS}
 
 
 class Auditor:
     """Audits a service when a client has found no place: it frees the places whose connections the kernel no
-    longer has, and tells the rules whether the service is really crowded.
+    longer has.
 
     A dropped client repeats its SYN, and then gets in. One that has come through the SYN proxy has no second
     attempt, so those services are also audited as a routine."""
 
-    def __init__(self, table: KeptTable) -> None:
+    def __init__(self, table: KeptTable, crowding: Crowding) -> None:
         self._table = table
+        self._crowding = crowding
         self._suspects: set[int] = set()
-        self._crowding = Crowding()
-        self._crowded: set[int] = set()
+        self._urgent_pace = Pace(FOLLOW_UP, share=0.1, interval=0)
+        self._routine_pace = Pace(ROUTINE, share=0.01, interval=1.0)
         self._urgent_due = 0.0
         self._routine_due = 0.0
 
@@ -73,58 +49,46 @@ class Auditor:
     async def audit_if_due(self, connections: OpenConnections) -> None:
         """Raises KeepaliveError, OSError."""
         now = time.monotonic()
-        numbers = self._suspects | self._crowded
+        suspects = set(self._suspects)
         is_routine = now >= self._routine_due
-        if now < self._urgent_due or not (numbers or is_routine):
+        if now < self._urgent_due or not (suspects or is_routine):
             return
-        services = [
-            service
-            for service in connections.services
-            if service.vs.max_connections
-            and (service.number in numbers or (is_routine and service.is_proxied))
-        ]
-        cost = 0.0
-        if services or numbers:
-            with short_switch_interval():
-                findings = await asyncio.to_thread(_examine, connections, services)
-            await self._correct(findings)
-            cost = findings.cost
-        self._suspects.clear()
+        owners = {}
+        for service in connections.services:
+            is_due = service.number in suspects or (is_routine and service.is_proxied)
+            if is_due and service.vs.max_connections:
+                for family in service.families:
+                    owners[rules.open_set(service, family, connections.idle)] = service
+        cost = await self._audit(connections, owners) if owners else 0.0
+        self._suspects -= suspects
         now = time.monotonic()
-        if numbers:
-            self._urgent_due = now + URGENT_PAUSE * cost
+        if suspects:
+            self._urgent_due = now + self._urgent_pace.after(cost)
         if is_routine:
-            self._routine_due = now + max(ROUTINE_INTERVAL, ROUTINE_PAUSE * cost)
+            self._routine_due = now + self._routine_pace.after(cost)
 
-    async def _correct(self, findings: Findings) -> None:
-        crowded = self._crowding.update(findings.shares, time.monotonic())
+    async def _audit(self, connections: OpenConnections, owners: Mapping[str, LimitedService]) -> float:
+        """Return the processor time that it took."""
+        with short_switch_interval():
+            findings = await asyncio.to_thread(_examine, connections, owners)
 
-        def write(table: NamedTable) -> None:
+        def free(table: NamedTable) -> dict[str, int]:
             assert isinstance(table, LimitTable)
-            table.correct(findings.stale, crowded)
+            return table.free(findings.stale)
 
-        await self._table.use(write)
-        self._crowded = crowded
+        for name, freed in (await self._table.use(free)).items():
+            if freed >= MISLEADING_SHARE * owners[name].vs.max_connections:
+                self._crowding.forget(owners[name].number)
+        return findings.cost
 
 
-def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> Findings:
+def _examine(connections: OpenConnections, owners: Mapping[str, LimitedService]) -> Findings:
     """The places are read first, so that a connection which begins meanwhile keeps its own. This has a socket
     of its own, because the repair of the table must not wait for it."""
     began = time.thread_time()
-    owners = {
-        rules.open_set(service, family, connections.idle): service
-        for service in services
-        for family in service.families
-    }
     places = _read_places(owners, connections.namespace)
-    stale = {}
-    shares: dict[int, float] = {}
-    for name, census in connections.count(owners).items():
-        stale[name] = places[name] - census.unfinished
-        service = owners[name]
-        share = census.established / service.vs.max_connections
-        shares[service.number] = max(share, shares.get(service.number, 0.0))
-    return Findings(stale, shares, time.thread_time() - began)
+    stale = {name: places[name] - keys for name, keys in connections.unfinished(owners).items()}
+    return Findings(stale, time.thread_time() - began)
 
 
 def _read_places(names: Collection[str], namespace: str | None) -> dict[str, set[bytes]]:

@@ -20,6 +20,7 @@ from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.audit import Auditor
 from keepalive_py.dataplane.limits.connections import OpenConnections
+from keepalive_py.dataplane.limits.crowding import CrowdCounter, Crowding
 from keepalive_py.dataplane.limits.services import LimitedService, Owners, find_limited
 from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
@@ -35,12 +36,14 @@ from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
 READ_INTERVAL: Final = 0.25  # s between two readings of the counters; a client repeats its SYN after 1 s
+AUDIT_INTERVAL: Final = 0.5  # s between two looks whether a routine audit is due
 WARNING_TIME: Final = 60.0  # s after the last drop
 RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of IPVS takes longer
 TCP_IDLE_TIME: Final = 900  # s, the default of IPVS
 NOT_IN_FORCE: Final = Problem(
     LIMITS.kind, "a limit of connections is not in force", remedy="mend that, or remove the limit"
 )
+NOT_AUDITED: Final = replace(NOT_IN_FORCE, what="the places of ended connections cannot be freed")
 KEPT_PLACES: Final = Problem(
     LIMITS.kind,
     "`max_connections` is not in force",
@@ -69,7 +72,10 @@ class ServiceLimits(Component):
         self._in_ipvs = dataplane.name == IPVS
         self._condition = Condition()
         self._table = KeptTable(keeper, LIMITS_TABLE, self._condition, adopts=False, kind=LimitTable)
-        self._auditor = Auditor(self._table)
+        crowding = Crowding()
+        self._counter = CrowdCounter(self._table, crowding)
+        self._auditor = Auditor(self._table, crowding)
+        self._audits = Condition()  # an audit of a large table takes seconds, for which no count may wait
         self._frees_places: bool | None = None  # whether the kernel does
         self._config = Config()
         self._services: list[LimitedService] = []  # whose limits are possible
@@ -97,6 +103,7 @@ class ServiceLimits(Component):
 
     async def configure(self, config: Config) -> None:
         await self._condition.pause()
+        await self._audits.end()
         self._config = config
         await self._choose_services()
         if not self._services and self._table.kernel is None:
@@ -105,6 +112,8 @@ class ServiceLimits(Component):
         self._attempted.clear()
         every = READ_INTERVAL if self._services else None
         await self._condition.keep(self._update, NOT_IN_FORCE, every=every, waits=False)
+        if self._services:
+            await self._audits.keep(self._audit, NOT_AUDITED, every=AUDIT_INTERVAL, waits=False)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._attempted.wait(), RELOAD_PATIENCE)
 
@@ -145,6 +154,7 @@ class ServiceLimits(Component):
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
+        await self._audits.end()
         await self._table.close(keep_table=keep_table)
 
     def describe(self, vs: VirtualServer) -> Mapping[str, Any]:
@@ -178,9 +188,17 @@ class ServiceLimits(Component):
         if isinstance(self._wanted, LimitObjects) and self._wanted.connections is not None:
             dropped, lately_full = await self._table.use(_read_drops)
             self._count(dropped)
-            self._auditor.suspect(lately_full)
-            await self._auditor.audit_if_due(self._wanted.connections)
+            if lately_full:
+                self._auditor.suspect(lately_full)
+                self._audits.wake()
+            await self._counter.count_if_due(self._wanted.connections, lately_full)
         return [*self._impossible, *self._warnings()]
+
+    async def _audit(self) -> list[Problem]:
+        wanted = self._wanted
+        if self._attempted.is_set() and isinstance(wanted, LimitObjects) and wanted.connections is not None:
+            await self._auditor.audit_if_due(wanted.connections)
+        return []
 
     async def _write(self) -> None:
         config = self._config

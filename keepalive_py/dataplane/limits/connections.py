@@ -6,7 +6,7 @@ import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.rules import IdleTimes
 from keepalive_py.dataplane.limits.services import LimitedService, Owners
@@ -20,14 +20,6 @@ UNFINISHED: Final = ("ESTABLISHED", *HALF_OPEN)
 PORT: Final = struct.Struct(">H2x")
 
 Members = dict[bytes, tuple[int, int]]  # by key: the seconds that it may be idle, and those that are left
-
-
-@dataclass(slots=True)
-class Census:
-    """The connections of one set: the keys of all that may keep a place, and how many are surely open."""
-
-    unfinished: set[bytes] = field(default_factory=set)
-    established: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +40,9 @@ class OpenConnections:
     def read(self, names: Collection[str]) -> dict[str, Members]:
         return run_in(self.namespace, lambda: self._sort(names))
 
-    def count(self, sets: Mapping[str, LimitedService]) -> dict[str, Census]:
-        return run_in(self.namespace, lambda: self._count(sets))
+    def unfinished(self, sets: Mapping[str, LimitedService]) -> dict[str, set[bytes]]:
+        """Return the keys of all connections that may keep a place in each set."""
+        return run_in(self.namespace, lambda: self._keys(sets))
 
     def _sort(self, names: Collection[str]) -> dict[str, Members]:
         members: dict[str, Members] = {name: {} for name in names}
@@ -60,13 +53,13 @@ class OpenConnections:
                         members[name][_encode(session)] = (self.idle.of(session.protocol), left)
         return members
 
-    def _count(self, sets: Mapping[str, LimitedService]) -> dict[str, Census]:
-        counts = {name: Census() for name in sets}
-        for service, session, _, is_certain in self._unfinished(sets.values()):
-            if census := counts.get(rules.open_set(service, _family(session), self.idle)):
-                census.unfinished.add(_encode(session))
-                census.established += is_certain and session.state not in HALF_OPEN
-        return counts
+    def _keys(self, sets: Mapping[str, LimitedService]) -> dict[str, set[bytes]]:
+        keys: dict[str, set[bytes]] = {name: set() for name in sets}
+        for service, session, _, _ in self._unfinished(sets.values()):
+            name = rules.open_set(service, _family(session), self.idle)
+            if name in keys:
+                keys[name].add(_encode(session))
+        return keys
 
     def _unfinished(
         self, services: Collection[LimitedService]

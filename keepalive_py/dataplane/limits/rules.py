@@ -8,8 +8,10 @@
 of them for each new one. A SYN gets its element for HALF_OPEN_TIME, and the end of the handshake prolongs it.
 
 A full set does not prove a full service. The place of a closed connection stays taken until the kernel's next
-sweep. So while many close, the service is `churning`, and a client without a place passes, unless the audit
-has found the service `crowded`. The audit also frees the places whose ends no rule has seen.
+sweep. So while many close, the service is `churning`, and clients pass without a place. No rule subtracts,
+so the closes run through a row of growing token buckets. Each bucket that overflows lets as many clients pass
+as the next one can hide closes. Those clients are `unplaced`. None passes while the daemon, which counts them
+too, finds the service `crowded`. The audit frees the places whose ends no rule has seen.
 
 Behind the SYN proxy, a SYN without a cookie is `unproven` and pays nothing. The ACK that ends its handshake
 pays instead. More cookies would cost clients, since the proxy does not repeat a lost packet. So they are
@@ -45,11 +47,12 @@ SWEPT_PER_SECOND: Final = 100_000
 MIN_SWEEP_INTERVAL: Final = 0.1  # s
 MAX_FLOWS: Final = 1 << 24
 SWEEP_DELAY: Final = 0.3  # s that a sweep may be late, or take to free the places
-UNSWEPT_SHARE: Final = 0.1  # of the places, which closed connections may have without making a service churn
+CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)  # the sizes of the buckets, as shares of `max_connections`
+UNPLACED_TIME: Final = 5  # s for which a client without a place counts, unless it closes
 FULL_TIME: Final = 2  # s for which LATELY_FULL and DROPPING have a service
 CONNECTION_SETS: Final = ("open", "flows")  # how their names begin
 # These sets have numbers of services.
-CHURNING: Final = "churning"
+CHURNING: Final = tuple(f"churning{level}" for level in range(len(CHURN_SHARES)))
 CROWDED: Final = "crowded"
 DROPPING: Final = "dropping"
 LATELY_FULL: Final = "lately_full"
@@ -82,14 +85,20 @@ def flow_set(service: LimitedService, family: Family, idle: IdleTimes) -> str:
     return f"flows{DIGIT[family]}_{service.number}_{idle.udp}"
 
 
+def unplaced_set(family: Family) -> str:
+    """Return the name of the set that all services share for their clients without a place."""
+    return f"unplaced{DIGIT[family]}"
+
+
 def table(
     services: Sequence[LimitedService], exempt: Iterable[ServiceKey], idle: IdleTimes, *, in_ipvs: bool
 ) -> Objects:
     """Return the table. The packets of `exempt` services pass, even if a limited service matches them too."""
     built = Objects()
     built.sets.update(dict.fromkeys(COUNTERS.values(), Set((SLOT,), flags=SET_DYNAMIC)))
-    built.sets[CROWDED] = Set((SLOT,), flags=SET_DYNAMIC)
-    built.sets.update(dict.fromkeys((CHURNING, DROPPING, LATELY_FULL), Set((SLOT,), flags=EXPIRING)))
+    built.sets.update(
+        dict.fromkeys((*CHURNING, CROWDED, DROPPING, LATELY_FULL), Set((SLOT,), flags=EXPIRING))
+    )
     built.chains[UNLIMITED] = Chain((ACCEPT,))
     admit: dict[ServiceKey, str] = {}
     follow: dict[ServiceKey, str] = {}
@@ -200,13 +209,14 @@ class _ServiceChains:
         self._idle = idle
         self._in_ipvs = in_ipvs
         self._size = service.vs.max_connections
+        self._unswept_time = _sweep_interval(self._size) + SWEEP_DELAY
         self._has_flows = service.has(Protocol.UDP) and not service.is_tracked
         self._number = rule.next_number(1, service.number)
         self._add_sets()
         self.ended = ""
         if self._size and service.has(Protocol.TCP):
             self._freed = self._add_chain("freed", [self._note_churn()])
-            self.ended = self._add_chain("ended", map(self._end_by_reply, service.families))
+            self.ended = self._add_chain("ended", self._ends_by_reply())
         self._accept = ACCEPT
         if service.is_proxied:
             self._add_chains_behind_proxy()
@@ -236,6 +246,7 @@ class _ServiceChains:
                 self._built.sets[self._open(family)] = Set(
                     ends, flags=EXPIRING, size=self._size, sweep_interval=_sweep_interval(self._size)
                 )
+                self._built.sets[unplaced_set(family)] = Set(ends, flags=EXPIRING)
             if self._service.is_proxied:
                 self._built.sets[_unproven(family)] = Set(ends, flags=EXPIRING)
             if self._has_flows:
@@ -271,16 +282,23 @@ class _ServiceChains:
                 yield tcp + IS_ESTABLISHED + ends + rule.keep_in(self._open(family), self._idle.tcp)
         yield ACCEPT
 
-    def _note_churn(self) -> bytes:
-        """Half of UNSWEPT_SHARE may close at once, and the other half in the time until a place is free."""
-        unswept_time = _sweep_interval(self._size) + SWEEP_DELAY
-        burst = int(self._size * UNSWEPT_SHARE / 2)
-        are_many = rule.over_rate(math.ceil(burst / unswept_time), burst) if burst else b""
-        return are_many + self._number + rule.keep_in(CHURNING, unswept_time)
+    def _churn_buckets(self) -> list[tuple[int, int]]:
+        """Return the rate and the size of each. With a small limit the first has no room at all."""
+        first, *others = (self._size * share for share in CHURN_SHARES)
+        sizes = [math.floor(first), *map(math.ceil, others)]
+        return [(math.ceil(size / self._unswept_time), size) for size in sizes]
 
-    def _free(self, family: Family, ends: bytes) -> bytes:
-        has_place = ends + rule.is_in(self._open(family))
-        return has_place + ends + rule.delete_from(self._open(family)) + rule.jump(self._freed)
+    def _note_churn(self) -> bytes:
+        """The rule ends at the first bucket that has room for the close."""
+        steps = []
+        for name, (rate, size) in zip(CHURNING, self._churn_buckets(), strict=True):
+            overflows = rule.over_rate(rate, size) if size else b""
+            steps.append(overflows + self._number + rule.keep_in(name, self._unswept_time))
+        return b"".join(steps)
+
+    def _free(self, family: Family, ends: bytes) -> Iterator[bytes]:
+        for name in (self._open(family), unplaced_set(family)):
+            yield ends + rule.is_in(name) + ends + rule.delete_from(name) + rule.jump(self._freed)
 
     def _count_drop(self, keyword: str) -> bytes:
         note = self._number + rule.keep_in(DROPPING, FULL_TIME) if self._service.is_proxied else b""
@@ -317,9 +335,21 @@ class _ServiceChains:
             return
         yield self._number + rule.keep_in(LATELY_FULL, FULL_TIME)
         if service.has(Protocol.TCP):
-            is_in_doubt = self._number + rule.is_in(CHURNING) + self._number + rule.is_not_in(CROWDED)
-            yield is_in_doubt + self._accept
+            yield from self._admission_without_place()
         yield self._count_drop("max_connections")
+
+    def _admission_without_place(self) -> Iterator[bytes]:
+        """A bucket hides twice its size: what closes at once, and what closes until the sweep."""
+        notes = []
+        for family in self._service.families:
+            note = rule.load(*rule.ENDS[family]) + rule.keep_in(unplaced_set(family), UNPLACED_TIME)
+            notes.append(rule.only(family, Protocol.TCP) + note)
+        let_pass = rule.jump(self._add_chain("pass", [*notes, self._accept]))
+        allowances = [rule.within_rate(rate, 2 * size) for rate, size in self._churn_buckets()[1:]]
+        unbounded = b""
+        yield self._number + rule.is_in(CROWDED) + self._count_drop("max_connections")
+        for name, allowance in zip(CHURNING, [*allowances, unbounded], strict=True):
+            yield self._number + rule.is_in(name) + allowance + let_pass
 
     def _take_udp(self, family: Family) -> bytes:
         if not self._size:
@@ -354,7 +384,8 @@ class _ServiceChains:
         ends = rule.load(*rule.ENDS[family])
         prolong = ends + rule.keep_in(self._open(family), self._idle.tcp) + ACCEPT
         has_place = ends + rule.is_in(self._open(family))
-        yield tcp + IS_LAST + self._free(family, ends)
+        for freeing in self._free(family, ends):
+            yield tcp + IS_LAST + freeing
         if self._service.is_tracked:
             yield tcp + IS_ESTABLISHED + has_place + prolong
         else:
@@ -373,7 +404,9 @@ class _ServiceChains:
         if self._size:
             yield is_open + ACCEPT
 
-    def _end_by_reply(self, family: Family) -> bytes:
-        source, source_port, destination, destination_port = rule.ENDS[family]
-        of_client = rule.load(destination, destination_port, source, source_port)
-        return rule.only(family, Protocol.TCP) + self._free(family, of_client)
+    def _ends_by_reply(self) -> Iterator[bytes]:
+        for family in self._service.families:
+            source, source_port, destination, destination_port = rule.ENDS[family]
+            of_client = rule.load(destination, destination_port, source, source_port)
+            for freeing in self._free(family, of_client):
+                yield rule.only(family, Protocol.TCP) + freeing

@@ -25,6 +25,7 @@ NUMBER: Final = struct.Struct("=I")  # of a service, as a key
 MAX_RESERVED: Final = 1 << 16  # places of a new set for which the kernel reserves memory, some 32 bytes each
 RESERVED_AT_ONCE: Final = 1 << 20  # places of the sets that one transaction creates
 EXPIRES_SOON: Final = 500  # ms
+CROWDED_LEASE: Final = 20  # s after which a service is no longer crowded if the daemon has ended
 
 
 @dataclass(slots=True)
@@ -87,14 +88,21 @@ class LimitTable(TimeoutTable):
         for names in batches(sets, lambda name: min(sets[name].size, MAX_RESERVED), RESERVED_AT_ONCE):
             self.transact_in_parts(map(encode, names))
 
-    def correct(self, stale: Mapping[str, Collection[bytes]], crowded: Collection[int]) -> None:
-        """Free the `stale` places of each set, and let just the services with these numbers be crowded."""
+    def free(self, stale: Mapping[str, Collection[bytes]]) -> dict[str, int]:
+        """Free the `stale` places of each set, and return how many of them were still taken."""
         self.repair()
-        for name, keys in stale.items():
-            self._free(name, keys)
-        present = dict.fromkeys(self.keys(rules.CROWDED), MEMBER)
-        wanted = dict.fromkeys(map(NUMBER.pack, crowded), MEMBER)
-        self.apply(Objects(elements={rules.CROWDED: present}), Objects(elements={rules.CROWDED: wanted}))
+        return {name: self._free(name, keys) for name, keys in stale.items()}
+
+    def set_crowded(self, numbers: Collection[int]) -> None:
+        """Let just these services be crowded, for as long as the daemon keeps saying so."""
+        self.repair()
+        lease = CROWDED_LEASE * 1000
+        present = dict(self.expirations(rules.CROWDED))
+        wanted = set(map(NUMBER.pack, numbers))
+        if wanted != present.keys() or any(left < lease / 2 for left in present.values()):
+            elements = [(key, b"", lease) for key in wanted]
+            additions = self.codec.add_expiring(rules.CROWDED, elements, CROWDED_LEASE)
+            self.transact([self.codec.flush(rules.CROWDED), *additions])
 
     def _catch_up(self, name: str, before: Members, after: Members, *, is_quota: bool) -> None:
         """Follow what has happened while the set was filled. A connection that has begun meanwhile gets no
@@ -104,11 +112,13 @@ class LimitTable(TimeoutTable):
         else:
             self._free(name, before.keys() - after.keys())
 
-    def _free(self, name: str, keys: Collection[bytes]) -> None:
-        if keys:
-            taken = [key for key, left in self.expirations(name) if key in keys and left > EXPIRES_SOON]
-            for start in range(0, len(taken), MAX_ELEMENTS):
-                self._delete(name, taken[start : start + MAX_ELEMENTS])
+    def _free(self, name: str, keys: Collection[bytes]) -> int:
+        if not keys:
+            return 0
+        taken = [key for key, left in self.expirations(name) if key in keys and left > EXPIRES_SOON]
+        for start in range(0, len(taken), MAX_ELEMENTS):
+            self._delete(name, taken[start : start + MAX_ELEMENTS])
+        return len(taken)
 
     def _delete(self, name: str, keys: Sequence[bytes]) -> None:
         """One element that has just expired fails the whole transaction, so the halves are tried then."""

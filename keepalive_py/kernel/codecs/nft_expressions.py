@@ -338,9 +338,9 @@ def _rate(per_second: int, burst: int, *, is_exceeded: bool) -> Nested:
     return EXPRESSION(name="limit", data=limit)
 
 
-def within_rate(per_second: int) -> bytes:
+def within_rate(per_second: int, burst: int = 0) -> bytes:
     """Match the packets up to a rate."""
-    return nft.list_of([_rate(per_second, per_second, is_exceeded=False)])
+    return nft.list_of([_rate(per_second, burst or per_second, is_exceeded=False)])
 
 
 def over_rate(per_second: int, burst: int) -> bytes:

@@ -43,7 +43,9 @@ def judge_below_limits(chosen, directory, program):
     results = []
     for start in range(0, len(histories), chosen.pairs):
         some = histories[start : start + chosen.pairs]
-        for result in below_limits.compare(some, directory / str(start), chosen.dataplane, program):
+        for result in below_limits.compare(
+            some, directory / str(start), chosen.dataplane, program, has_neighbour=chosen.neighbour
+        ):
             print(result, flush=True)
             results.append(result)
     visits = sum(result.visits for result in results)
@@ -64,6 +66,9 @@ def main():
     parser.add_argument("--pairs", type=int, default=1, help="of nodes, or of twins, that play at a time")
     parser.add_argument("--limits", action="store_true", help="give the services limits, and judge those")
     parser.add_argument("--below-limits", action="store_true", help="judge services below their limits")
+    parser.add_argument(
+        "--neighbour", action="store_true", help="with --below-limits: add a restless service"
+    )
     parser.add_argument("--release", help="the commit of a release to judge in place of this checkout")
     parser.add_argument(
         "--shrink-the-table-of-this-host",

@@ -14,9 +14,10 @@ from typing import NamedTuple
 from keepalive_py.lab.daemons import installed_program
 from keepalive_py.net import Endpoint
 from keepalive_py.system.process import raise_descriptor_limit
+from lab.neighbour import require_unrest
 from lab.shared_node.node import FORGED, abort, open_socket
 from lab.shared_node.overloads import ADDRESSES, encode_syn
-from lab.shared_node.twins import ECHO, HANG_UP, NODES, PORT, Server, Site, Twin, losing
+from lab.shared_node.twins import CHECK_PORT, ECHO, HANG_UP, NODES, PORT, Server, Site, Twin, losing
 
 SHARE = 0.79  # of each limit, which the clients use
 PATIENCE = 22.0  # s; a SYN is repeated after the removal of a silent server, also on a busy machine
@@ -81,9 +82,14 @@ class Player:
         self._event = "start"
         self._turn = asyncio.Lock()
         self._lasting, self._mortal = (Server(site.server, address) for address in twin.servers)
+        self._checked = Server(site.server, twin.servers[1], CHECK_PORT)
 
     async def play(self):
-        with contextlib.closing(self._lasting), contextlib.closing(self._mortal):
+        with (
+            contextlib.closing(self._lasting),
+            contextlib.closing(self._mortal),
+            contextlib.closing(self._checked),
+        ):
             await self._site.wait_for_mortal(self._twin, "up")
             await self._reroute()
             await self._gather()
@@ -156,11 +162,14 @@ class Player:
             for _ in range(LATECOMERS):
                 latecomers.create_task(self._visit())
                 await asyncio.sleep(0.4)
+            async with self._turn:  # a removal before the last SYN would spare a client of only one twin
+                self._checked.lose_power()
         await self._site.wait_for_mortal(self._twin, "down")
         self._leave()
 
     async def _crash(self):
         self._mortal.close()
+        self._checked.close()
         await self._site.wait_for_mortal(self._twin, "down")
         self._leave()
 
@@ -219,7 +228,7 @@ def twins_of(history, index):
     return Twin(2 * index + 1, common + limits), Twin(2 * index + 2, common)
 
 
-def compare(histories, directory, dataplane, program=None):
+def compare(histories, directory, dataplane, program=None, *, has_neighbour=False):
     """Play the histories at the same time, and return a `Result` for each."""
     raise_descriptor_limit(print)
     pairs = [twins_of(history, index) for index, history in enumerate(histories)]
@@ -238,8 +247,12 @@ def compare(histories, directory, dataplane, program=None):
 
     with contextlib.ExitStack() as stack:
         twins = [twin for pair in pairs for twin in pair]
-        site = Site(stack, directory, program or installed_program(), dataplane, twins)
+        site = Site(
+            stack, directory, program or installed_program(), dataplane, twins, has_neighbour=has_neighbour
+        )
         results = asyncio.run(play_all())
         for daemon in site.daemons:  # the law would hold without any limit
             assert not [line for line in daemon.lines() if "is not in force" in line], daemon.tail()
+            if has_neighbour:
+                require_unrest("\n".join(daemon.lines()))
         return results

@@ -16,18 +16,20 @@ from typing import NamedTuple
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
+from lab.neighbour import Neighbour, drain_on
 from lab.shared_node.node import FORGED, Daemon, abort, lose_packets, open_socket
 
 NODES = (1, 2)
 CLIENT = "10.64.0.1"
 PORT = 80
+CHECK_PORT = 81
 ECHO = b"e"
 HANG_UP = b"h"  # the server ends its side, and waits for the client's end
 LOST_TTL = 7  # such a packet is lost before it reaches the rules of a node
 LOSSY_LINK = f"""table ip link {{
     chain loss {{ type filter hook prerouting priority -450; ip ttl {LOST_TTL} drop; }}
 }}"""
-HEALTH_CHECK = "TCP_CHECK {\nconnect_timeout 2\nretry 0\nwarmup 0\n}"
+HEALTH_CHECK = f"TCP_CHECK {{\nconnect_port {CHECK_PORT}\nconnect_timeout 2\nretry 0\nwarmup 0\n}}"
 
 
 class Twin(NamedTuple):
@@ -56,7 +58,7 @@ class Twin(NamedTuple):
 class Site:
     """The four hosts and the two daemons. The `stack` ends them."""
 
-    def __init__(self, stack, directory, program, dataplane, twins):
+    def __init__(self, stack, directory, program, dataplane, twins, *, has_neighbour=False):
         def add_host(name):
             return stack.enter_context(contextlib.closing(Namespace(name)))
 
@@ -76,8 +78,12 @@ class Site:
         self._read_at = 0.0
         self._services = []
         self.daemons = []
-        for number in NODES:
-            node = add_host(f"node{number}")
+        nodes = {number: add_host(f"node{number}") for number in NODES}
+        if has_neighbour:
+            neighbour = stack.enter_context(Neighbour("10.3.0."))
+            common += neighbour.text("192.0.2.254", "lvs_method FNAT", "laddr_group_name local")
+            neighbour.start(self.server, "lo", nodes.values(), drain_on(self.daemons))
+        for number, node in nodes.items():
             self._wire(node, number, twins)
             (directory / node.name).mkdir()
             daemon = Daemon(node, directory / node.name, [program], dataplane)
@@ -143,10 +149,10 @@ def losing(connection):
 class Server:
     """A real server. It needs a running event loop."""
 
-    def __init__(self, host, address):
+    def __init__(self, host, address, port=PORT):
         self._loop = asyncio.get_running_loop()
         self._listener = open_socket(host)
-        self._listener.bind((address, PORT))
+        self._listener.bind((address, port))
         self._listener.listen(4096)
         self._sockets = {self._listener}
         self._loop.add_reader(self._listener, self._accept)

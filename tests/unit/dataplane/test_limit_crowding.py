@@ -2,7 +2,7 @@
 
 import pytest
 
-from keepalive_py.dataplane.limits.audit import Crowding
+from keepalive_py.dataplane.limits.crowding import Crowding
 
 SERVICE = 7
 AUDIT_INTERVAL = 0.5  # s
@@ -21,3 +21,10 @@ def test_the_time_for_which_a_service_is_crowded(shares, seconds):
     crowding = Crowding()
     verdicts = [crowding.update({SERVICE: share}, turn * AUDIT_INTERVAL) for turn, share in enumerate(shares)]
     assert verdicts.count({SERVICE}) * AUDIT_INTERVAL == seconds
+
+
+def test_places_without_connections_leave_no_verdict_behind():
+    crowding = Crowding()
+    assert crowding.update({SERVICE: 1.0}, 0) == {SERVICE}
+    crowding.forget(SERVICE)
+    assert not crowding.update({SERVICE: 0.85}, AUDIT_INTERVAL)

@@ -1,0 +1,105 @@
+"""Tells the rules which services are crowded, so that no client passes without a place."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits.connections import OpenConnections
+from keepalive_py.dataplane.limits.table import LimitTable
+from keepalive_py.dataplane.table_keeper import KeptTable
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family, Protocol
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
+
+CROWDED_SHARE: Final = 0.9  # of `max_connections`
+CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
+CALM_SHARE: Final = 0.8
+CALM_COUNTS: Final = 4  # in a row below CALM_SHARE end that earlier; fewer may all meet the low of a swing
+
+
+class Crowding:
+    """Decides from the counts which services are crowded."""
+
+    def __init__(self) -> None:
+        self._crowded_at: dict[int, float] = {}
+        self._calm_counts: dict[int, int] = {}
+
+    def update(self, shares: Mapping[int, float], now: float) -> set[int]:
+        """Return the numbers of the crowded services."""
+        self._crowded_at = {number: at for number, at in self._crowded_at.items() if now - at < CROWDED_TIME}
+        self._calm_counts = {number: self._calm_counts[number] + 1 for number in self._crowded_at}
+        for number, share in shares.items():
+            if share >= CROWDED_SHARE:
+                self._crowded_at[number] = now
+            if share >= CALM_SHARE:
+                self._calm_counts[number] = 0
+        return {number for number in self._crowded_at if self._calm_counts[number] < CALM_COUNTS}
+
+    def forget(self, number: int) -> None:
+        """Discard the earlier counts of a service, which were too high."""
+        self._crowded_at.pop(number, None)
+
+
+class CrowdCounter:
+    """Counts the clients of the services whose sets are full. A reading of a set leaves out the elements that
+    wait for the sweep, and its cost does not grow with the connections of other services."""
+
+    def __init__(self, table: KeptTable, crowding: Crowding) -> None:
+        self._table = table
+        self._crowding = crowding
+        self._crowded: set[int] = set()
+        self._pace = Pace(FOLLOW_UP, share=0.1, interval=0)
+        self._due = 0.0
+
+    async def count_if_due(self, connections: OpenConnections, lately_full: Iterable[int]) -> None:
+        """Raises KeepaliveError, OSError."""
+        numbers = self._crowded.union(lately_full)
+        if not numbers or time.monotonic() < self._due:
+            return
+
+        def count(table: NamedTable) -> tuple[dict[int, float], float]:
+            began = time.thread_time()
+            return _read_shares(table, connections, numbers), time.thread_time() - began
+
+        shares, cost = await self._table.use(count)
+        crowded = self._crowding.update(shares, time.monotonic())
+
+        def write(table: NamedTable) -> None:
+            assert isinstance(table, LimitTable)
+            table.set_crowded(crowded)
+
+        await self._table.use(write)
+        self._crowded = crowded
+        self._due = time.monotonic() + self._pace.after(cost)
+
+
+def _read_shares(
+    table: NamedTable, connections: OpenConnections, numbers: Collection[int]
+) -> dict[int, float]:
+    """Return how much of its limit each service uses. A client without a place belongs to the service whose
+    places have the same destination, which also holds for a service by mark."""
+    unplaced: dict[bytes, set[bytes]] = defaultdict(set)
+    for family in (Family.INET, Family.INET6):
+        for key in table.keys(rules.unplaced_set(family)):
+            unplaced[_destination(key)].add(key)
+
+    def count_clients(set_name: str) -> int:
+        clients = table.keys(set_name)
+        for destination in {_destination(key) for key in clients}:
+            clients |= unplaced[destination]
+        return len(clients)
+
+    shares = {}
+    for service in connections.services:
+        if service.number in numbers and service.vs.max_connections and service.has(Protocol.TCP):
+            names = [rules.open_set(service, family, connections.idle) for family in service.families]
+            shares[service.number] = max(map(count_clients, names)) / service.vs.max_connections
+    return shares
+
+
+def _destination(key: bytes) -> bytes:
+    return key[len(key) // 2 :]
