@@ -51,6 +51,7 @@ nav:
       - Lab: lab.md
   - Operation:
       - Runbook: runbook.md
+      - Problems: problems.md
       - Diagnosis: diagnosis.md
       - Connection log: connections.md
       - Control: control.md

@@ -28,6 +28,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "no node is known to have {{ $labels.vip }}"
+          runbook: "docs/problems.md#vrrp_no_master"
           description: "Run keepalive-ctl vrrp on its nodes for the reason."
 
       - alert: VrrpTwoMasters
@@ -38,6 +39,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "more than one node has {{ $labels.vip }}"
+          runbook: "docs/problems.md#vrrp_second_master"
           description: "Run keepalive-ctl doctor on its nodes for the reason."
 
       - alert: VrrpMasterWithFailedTracker
@@ -48,6 +50,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the master of {{ $labels.vip }} has a failed tracker, and no node takes over"
+          runbook: "docs/problems.md#vrrp_tracker_failed"
           description: "Run keepalive-ctl vrrp on its nodes for the reason."
 
       - alert: StandbyUnfit
@@ -58,6 +61,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the backup {{ $labels.instance }} does not respond, or could not serve"
+          runbook: "docs/problems.md#vrrp_unfit"
           description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
       - alert: BalancerDown
@@ -68,6 +72,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} does not respond"
+          runbook: "docs/runbook.md#keepalive-ctl-says-no-daemon-answers"
           description: "Its IPVS table still balances, but failed servers stay in it."
 
       - alert: CriticalProblem
@@ -78,6 +83,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}"
+          runbook: "docs/problems.md#{{ $labels.kind }}"
           description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
       - alert: Problem
@@ -86,6 +92,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.kind }}"
+          runbook: "docs/problems.md#{{ $labels.kind }}"
           description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
       - alert: ServiceWithoutQuorum
@@ -96,6 +103,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.service }} has no quorum on {{ $labels.instance }}"
+          runbook: "docs/runbook.md#find-out-why-a-server-is-down"
           description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
 
       # The windows are short, so a scan has left them before the alert fires. A scanner also leaves handshakes
@@ -114,6 +122,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "clients arrive at {{ $labels.service }} on {{ $labels.instance }}, and none connects"
+          runbook: "docs/runbook.md#clients-do-not-get-through"
           description: "Run keepalive-ctl doctor. If the configuration has just changed, go back to the one before."
 
       - alert: SorryServerInUse
@@ -124,6 +133,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.service }} uses its sorry server on {{ $labels.instance }}"
+          runbook: "docs/problems.md#no_server"
 
       - alert: HalfOfAPoolDown
         expr: >-
@@ -134,6 +144,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} servers of {{ $labels.service }} are down on {{ $labels.instance }}"
+          runbook: "docs/runbook.md#find-out-why-a-server-is-down"
 
       - alert: FailedServersInPool
         expr: >-
@@ -143,6 +154,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} servers of {{ $labels.service }} get connections although they are down, on {{ $labels.instance }}"
+          runbook: "docs/runbook.md#find-out-why-a-server-is-down"
           description: "Too many servers are down, so depool_threshold keeps some. If they work, the check is wrong."
 
       - alert: NoServerGetsConnections
@@ -155,6 +167,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "no server of {{ $labels.service }} on {{ $labels.instance }} gets connections"
+          runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
           description: "All are drained, disabled or have weight 0. Run keepalive-ctl overrides for author and reason."
 
       - alert: ServerDown
@@ -163,6 +176,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.server }} of {{ $labels.service }} is down on {{ $labels.instance }}"
+          runbook: "docs/runbook.md#find-out-why-a-server-is-down"
 
       - alert: ServersFlapping
         expr: >-
@@ -170,6 +184,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "servers go down repeatedly on {{ $labels.instance }}"
+          runbook: "docs/pools.md#guards"
           description: "Compare the durations of checks. docs/pools.md#guards describes settings against flapping."
 
       - alert: OverrideTooOld
@@ -178,6 +193,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has had overrides for 3 days"
+          runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
           description: "Run keepalive-ctl overrides for author and reason."
 
       - alert: IpvsUpdateFailed
@@ -188,12 +204,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the kernel of {{ $labels.instance }} refuses {{ $value }} changes of the IPVS table"
+          runbook: "docs/problems.md#step_refused"
 
       - alert: IpvsChangedByOthers
         expr: increase(keepalive_ipvs_repairs_total[1h]) > 0
         labels: {severity: ticket}
         annotations:
           summary: "another program changed the IPVS table of {{ $labels.instance }}; it was repaired"
+          runbook: "docs/problems.md#table_drifted"
 
       - alert: ConfigReloadFailed
         expr: keepalive_config_last_reload_successful == 0
@@ -201,6 +219,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the last reload on {{ $labels.instance }} was refused or waits for confirmation"
+          runbook: "docs/problems.md#reload_refused"
           description: "The previous configuration keeps running. Run keepalive-ctl config status for the reason."
 
       - alert: ChecksLate
@@ -211,6 +230,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "health checks start more than a second late on {{ $labels.instance }}"
+          runbook: "docs/problems.md#checks_late"
           description: "Failures of servers are noticed late. keepalive-ctl status has the numbers and the remedy."
 
       - alert: ChecksFailLocally
@@ -219,6 +239,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "health checks on {{ $labels.instance }} fail with local errors (descriptors, addresses)"
+          runbook: "docs/problems.md#check_cannot_run"
           description: "Such a check does not change the state of its server, so a failed server may stay. See the log."
 
       # conntrack doubles at 50 % if it can, and heavy users get shorter timeouts at 90 %.
@@ -228,6 +249,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          runbook: "docs/sizing.md#when-conntrack-or-ports-run-out"
           description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
 
       # A lasting shortage pages as CriticalProblem. These two also report a burst between two scrapes.
@@ -236,6 +258,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has dropped new connections for lack of {{ $labels.resource }}"
+          runbook: "docs/sizing.md#when-conntrack-or-ports-run-out"
           description: "Add local addresses, or raise expected_sessions. docs/sizing.md has the calculation."
 
       - alert: IdleSessionsEnded
@@ -243,6 +266,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has ended idle sessions for lack of {{ $labels.resource }}"
+          runbook: "docs/problems.md#idle_connections_ended"
           description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
 
       - alert: AddressNotAnnounced
@@ -251,6 +275,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.vip }} is not announced on {{ $labels.instance }} ({{ $labels.state }})"
+          runbook: "docs/problems.md#address_withheld"
 
       - alert: AddressAnnouncedNowhere
         expr: >-
@@ -260,6 +285,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "no node announces {{ $labels.vip }}"
+          runbook: "docs/problems.md#address_withheld"
 
       - alert: UplinkDown
         expr: keepalive_uplink_up == 0
@@ -267,6 +293,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "uplink {{ $labels.uplink }} of {{ $labels.instance }} is down"
+          runbook: "docs/problems.md#uplink_not_up"
 
       - alert: AllUplinksDown
         expr: max by (instance) (keepalive_uplink_up) == 0
@@ -274,6 +301,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has no uplink"
+          runbook: "docs/problems.md#uplink_not_up"
 
       - alert: BgpSessionDown
         expr: keepalive_bgp_session_established == 0
@@ -281,6 +309,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "BGP session {{ $labels.session }} to {{ $labels.neighbour }} of {{ $labels.instance }} is down"
+          runbook: "docs/problems.md#bgp_session_down"
 
       - alert: BgpExportMismatch
         expr: keepalive_bgp_export_mismatches > 0
@@ -288,6 +317,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the routing daemon of {{ $labels.instance }} exports {{ $value }} addresses wrongly"
+          runbook: "docs/problems.md#export_mismatch"
 
       - alert: ClientAddressesNotSent
         expr: keepalive_toa_insert_healthy == 0
@@ -295,6 +325,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} does not send all client addresses to the FULLNAT servers"
+          runbook: "docs/problems.md#toa_not_inserted"
 
       - alert: ClientAddressesNotRead
         expr: keepalive_module_works == 0
@@ -302,3 +333,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "applications on {{ $labels.instance }} see the balancer as their client"
+          runbook: "docs/problems.md#toa_module"

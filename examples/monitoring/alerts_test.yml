@@ -16,6 +16,7 @@ tests:
           - exp_labels: {severity: page, instance: lb1, kind: forwarding_off}
             exp_annotations:
               summary: "lb1 has the problem forwarding_off"
+              runbook: "docs/problems.md#forwarding_off"
               description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
       - {eval_time: 2m, alertname: Problem}
       - eval_time: 16m
@@ -24,6 +25,7 @@ tests:
           - exp_labels: {severity: ticket, instance: lb1, kind: half_open}
             exp_annotations:
               summary: "lb1 has the problem half_open"
+              runbook: "docs/problems.md#half_open"
               description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
   - name: a service without quorum pages, a suspended one does not
@@ -41,6 +43,7 @@ tests:
           - exp_labels: {severity: page, instance: lb1, service: web}
             exp_annotations:
               summary: "web has no quorum on lb1"
+              runbook: "docs/runbook.md#find-out-why-a-server-is-down"
               description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
 
   - name: two of three servers down are more than half, one is not
@@ -55,7 +58,7 @@ tests:
         alertname: HalfOfAPoolDown
         exp_alerts:
           - exp_labels: {severity: page, instance: lb1, service: web}
-            exp_annotations: {summary: "2 servers of web are down on lb1"}
+            exp_annotations: {runbook: "docs/runbook.md#find-out-why-a-server-is-down", summary: "2 servers of web are down on lb1"}
 
   - name: failed servers that stay in the pool page
     interval: 1m
@@ -69,6 +72,7 @@ tests:
           - exp_labels: {severity: page, instance: lb1, service: web}
             exp_annotations:
               summary: "2 servers of web get connections although they are down, on lb1"
+              runbook: "docs/runbook.md#find-out-why-a-server-is-down"
               description: "Too many servers are down, so depool_threshold keeps some. If they work, the check is wrong."
 
   - name: a service whose servers are all drained pages; one without quorum has another alert
@@ -91,10 +95,12 @@ tests:
           - exp_labels: {severity: page, instance: lb1, service: web}
             exp_annotations:
               summary: "no server of web on lb1 gets connections"
+              runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
               description: "All are drained, disabled or have weight 0. Run keepalive-ctl overrides for author and reason."
           - exp_labels: {severity: page, instance: lb1, service: disabled}
             exp_annotations:
               summary: "no server of disabled on lb1 gets connections"
+              runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
               description: "All are drained, disabled or have weight 0. Run keepalive-ctl overrides for author and reason."
 
   - name: an address that another node announces does not page
@@ -108,7 +114,7 @@ tests:
         alertname: AddressAnnouncedNowhere
         exp_alerts:
           - exp_labels: {severity: page, vip: 192.0.2.11}
-            exp_annotations: {summary: "no node announces 192.0.2.11"}
+            exp_annotations: {runbook: "docs/problems.md#address_withheld", summary: "no node announces 192.0.2.11"}
 
   - name: client addresses that do not arrive behind FULLNAT
     interval: 30s
@@ -123,12 +129,14 @@ tests:
           - exp_labels: {severity: ticket, instance: lb1}
             exp_annotations:
               summary: "lb1 does not send all client addresses to the FULLNAT servers"
+              runbook: "docs/problems.md#toa_not_inserted"
       - eval_time: 6m
         alertname: ClientAddressesNotRead
         exp_alerts:
           - exp_labels: {severity: ticket, instance: rs1, module: toa}
             exp_annotations:
               summary: "applications on rs1 see the balancer as their client"
+              runbook: "docs/problems.md#toa_module"
 
   - name: a pair that works raises nothing, also with notes
     interval: 1m
@@ -377,6 +385,7 @@ tests:
           - exp_labels: {severity: ticket, instance: lb1, resource: local_ports}
             exp_annotations:
               summary: "lb1 uses 75% of its local_ports"
+              runbook: "docs/sizing.md#when-conntrack-or-ports-run-out"
               description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
 
   - name: a burst without room opens tickets for an hour, a restart of the daemon does not
@@ -393,6 +402,7 @@ tests:
           - exp_labels: {severity: ticket, instance: lb1, resource: conntrack}
             exp_annotations:
               summary: "lb1 has dropped new connections for lack of conntrack"
+              runbook: "docs/sizing.md#when-conntrack-or-ports-run-out"
               description: "Add local addresses, or raise expected_sessions. docs/sizing.md has the calculation."
       - eval_time: 7m
         alertname: IdleSessionsEnded
@@ -400,6 +410,7 @@ tests:
           - exp_labels: {severity: ticket, instance: lb1, resource: local_ports}
             exp_annotations:
               summary: "lb1 has ended idle sessions for lack of local_ports"
+              runbook: "docs/problems.md#idle_connections_ended"
               description: "Add local addresses, or let conntrack grow. docs/sizing.md has the calculation."
       - {eval_time: 80m, alertname: ConnectionsFoundNoRoom}
       - {eval_time: 80m, alertname: IdleSessionsEnded}
@@ -424,14 +435,17 @@ tests:
           - exp_labels: {severity: page, instance: lb1, service: nftables}
             exp_annotations:
               summary: "clients arrive at nftables on lb1, and none connects"
+              runbook: "docs/runbook.md#clients-do-not-get-through"
               description: "Run keepalive-ctl doctor. If the configuration has just changed, go back to the one before."
           - exp_labels: {severity: page, instance: lb1, service: ipvs}
             exp_annotations:
               summary: "clients arrive at ipvs on lb1, and none connects"
+              runbook: "docs/runbook.md#clients-do-not-get-through"
               description: "Run keepalive-ctl doctor. If the configuration has just changed, go back to the one before."
           - exp_labels: {severity: page, instance: lb1, service: new}
             exp_annotations:
               summary: "clients arrive at new on lb1, and none connects"
+              runbook: "docs/runbook.md#clients-do-not-get-through"
               description: "Run keepalive-ctl doctor. If the configuration has just changed, go back to the one before."
 
   - name: a port scan, a lasting scan of an unused service, and a flood beside served clients do not page

@@ -103,6 +103,7 @@ def test_the_problems_of_the_reference_exist() -> None:
     section = (ROOT / "docs/reference-api.md").read_text().partition("## Problems")[2].partition("\n## ")[0]
     first_column = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
     kinds = {kind for cell in first_column for kind in re.findall(r"`(\w+)`", cell)}
+    kinds.update(re.findall(r"(?m)^### (\w+)", (ROOT / "docs/problems.md").read_text()))
 
     assert len(kinds) > 40
     assert kinds <= set(program_strings())

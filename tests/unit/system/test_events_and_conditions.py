@@ -28,4 +28,5 @@ def test_a_logged_condition_has_its_problem_and_each_problem_is_explained():
     problems = kinds_passed_to("Problem")
     assert kinds_passed_to("log.condition", "log.frequent_condition") - problems == set()
     reference = (ROOT / "docs/reference-api.md").read_text().partition("\n## Problems")[2]
-    assert {kind for kind in problems if f"`{kind}`" not in reference} == set()
+    entries = re.findall(r"(?m)^### (\w+)", (ROOT / "docs/problems.md").read_text())
+    assert {kind for kind in problems - set(entries) if f"`{kind}`" not in reference} == set()
