@@ -1,4 +1,9 @@
-"""Which servers of a pool the watched clients have tried. One that answers says nothing about the others."""
+"""Which servers of a pool the watched clients have tried. One that answers says nothing about the others.
+
+In a small TCP pool without persistence, the doctor watches until a client has sent data to each server. Round
+robin can give all turns of a server to a scanner or monitor that alternates with the clients. So the result
+is unknown if one server got only connections without data, while the others answered enough clients.
+"""
 
 from __future__ import annotations
 

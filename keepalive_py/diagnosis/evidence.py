@@ -2,6 +2,21 @@
 
 A finding is critical only if clients fail: a watched connection has failed, connections are stuck, or the
 node certainly passes none on. A connection that completes refutes the findings about its way.
+
+When a connection completes, the doctor drops its warnings about that server and its path. A client that is
+barred while others are served is only a warning, unless it is named with `--client`. So is a client that
+never completes its handshake while others do, because its address may be forged.
+
+A scanner's SYN looks like a client that does not get the server's answer (`answers_lost`, or `no_answer` with
+DR and TUN). So that is only a warning, unless both of these hold:
+
+- The client is named, or it was served recently.
+- No other connection from its address completes meanwhile.
+
+Half-open connections count against a server until it completes a later one, however many it has completed
+before. The daemon tells the doctor this order, and the last 2,000 clients that it saw served within two
+minutes. If the order is unknown, as without the daemon or within one second, half-open connections are a
+warning.
 """
 
 from __future__ import annotations

@@ -5,6 +5,14 @@
 Whether a change is a fault is not generated: the clients decide. Some cases are those of `generated_setups`,
 and some have scanners beside the clients. It needs root, nft and ip. With `--pairs` the cases are those of
 `generated_pairs`.
+
+A third of its cases are set-ups instead: a small MTU with filtered ICMP, a hung application, a withdrawn
+address, UDP sockets on all addresses, or a healthy service. Scanners run beside two fifths of all cases. The
+doctor must never exit 0 while a client fails, and never be critical while all succeed. Without scanners, it
+must be critical for a fault that the node can see. It must name the place; `--first` chooses other seeds.
+With `--pairs` it gives VRRP pairs dead applications, filters, and wrong peers, passwords and interfaces. If
+the client fails or there are two masters, some doctor must not exit 0, and none may name a wrong cause. In
+the test kernel, set TMPDIR=/run.
 """
 
 from __future__ import annotations

@@ -5,6 +5,12 @@
 A *mutant* is the code with one change by an operator of cosmic-ray, such as `<=` in place of `<`. It is
 *killed* if the unit tests of its area fail, and *survives* if they pass. All work happens in a temporary copy
 of the checkout.
+
+The areas are the observer, the capacity of conntrack, the takeover and the trial of a change, and their
+seeded histories are left out. The command prints each survivor, and exits with 1 if fewer than 85 % are
+killed. A mutant that breaks the import or takes more than two minutes counts as killed, and the last line
+counts those separately. Some survivors behave like the original, such as `==` in place of `is`, and need no
+test. It needs user namespaces. `--only observer/detector.py` chooses one file.
 """
 
 import argparse

@@ -3,6 +3,9 @@
     PYTHONPATH=tests python -m lab.saved_rulesets 100 [--first SEED] [--dataplane ipvs]
 
 Seed 0 has every feature. For a new table or kind of rule, add to FEATURES or OPTIONS the text that causes it.
+
+The ruleset is saved while the daemon runs, after a stop and after a kill. It is loaded (`tests/unpack-nft`)
+into an empty namespace and on the node, where a barred client then tries to connect.
 """
 
 import argparse

@@ -1,10 +1,13 @@
-"""Two laws of a reload's verdict, over the declared keywords and over any files (see docs/development.md).
+"""Two laws of a reload's verdict, over the declared keywords and over any files.
 
 - A slip never changes what runs, nor is it ignored, without a refusal or a printed message.
 - A deliberate edit is applied.
 
 Each time, the validating command must exit as the reload does. The daemon is that of the test kit, which runs
 no script; it reads the files as the real one does, on a host of `lab.reloads`.
+
+A slip is a letter, a unit, a range, or a word such as `false`. It may also be another valid text, which must
+run as written. CI runs every 19th case.
 """
 
 import argparse

@@ -16,6 +16,10 @@ What if the evidence is wrong?
     Idle times are lower bounds. A wrongly deleted transient entry delays a client or moves a UDP flow, so a
     high level is reason enough. An ended connection is lost for good, so the kernel must really be dropping
     new ones.
+
+A service is a heavy user if its transient entries reach half of all entries of the largest user. Once the
+kernel drops connections, the established ones of other services no longer count in that comparison. Heavy
+users get the longest timeout that is sure to free enough.
 """
 
 from __future__ import annotations

@@ -1,4 +1,21 @@
-"""Plays histories on our node and on the plain kernel at once, and compares what the quiet services lose."""
+"""Plays histories on our node and on the plain kernel at once, and compares what the quiet services lose.
+
+One node has eight services: short web and API requests, idle database and WebSocket connections, downloads
+over a bad link, half-closed connections, DNS and telephones. A seeded history overloads one service with
+clients, unfinished handshakes or UDP, or fills the conntrack table with foreign traffic, and kills a web
+server meanwhile. The table has 512 entries.
+
+The law has one excuse, which the output counts. While both kernels drop packets, chance decides which new
+client gets a free entry, and which half-closed connections the kernel itself deletes, as its events show.
+There a difference counts only beyond three standard deviations. Other broken connections always count
+exactly. CI plays three histories.
+
+All nodes of this test share one kernel. A drop on any node makes it delete half-closed connections on every
+node whose table is nearly full. A node that has dropped nothing itself would keep them on a machine of its
+own, so there the output counts them separately, on both sides. `tests/kernel/test_early_drop.py` shows that
+the kernel behaves so. The nodes also share the hash buckets, so at most six pairs play at a time. With more,
+the kernel drops connections because their bucket is too long.
+"""
 
 import asyncio
 import contextlib

@@ -2,6 +2,8 @@
 
 The noisy service must get what its limit allows, and the quiet ones must lose nothing. The server's host
 counts the flows that arrive, so no figure comes from the daemon.
+
+The flows must be within 5 % of the limit before and after the reload, apart from the burst of a rate.
 """
 
 import asyncio
