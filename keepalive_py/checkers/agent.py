@@ -33,12 +33,13 @@ from keepalive_py.checkers.operations import (
     Send,
     connection,
 )
-from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Flag, Text
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.service_state import MAX_WEIGHT
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.net import Endpoint
 
 MAX_LINE_LENGTH: Final = 1024  # bytes
 CHUNK_SIZE: Final = 512
@@ -82,6 +83,16 @@ class AgentCheck(NetworkCheckConfig):
                 "AGENT_CHECK connects to the port of the service itself",
                 "set connect_port to the port of the agent",
             )
+
+    def for_member(self, endpoint: Endpoint, weight: int) -> AgentCheck:
+        return replace(self, server_weight=weight)
+
+    def carry_weight(self, former: CheckConfig, requested: int) -> int:
+        """Keep the agent's share of a weight that has changed, until the agent answers again."""
+        assert isinstance(former, AgentCheck)
+        if former.server_weight in (0, self.server_weight) or not requested:
+            return requested
+        return _scale(self.server_weight, max(1, round(100 * requested / former.server_weight)))
 
     def identity(self) -> tuple[object, ...]:
         return (*NetworkCheckConfig.identity(self), self.send, self.required)

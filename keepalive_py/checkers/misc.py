@@ -22,6 +22,7 @@ from keepalive_py.health.events import AttemptFailed, CheckEvent, CheckFailed, C
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.net import Endpoint
 
 TIMEOUT: Final = Integer(0, 4294, lenient=True)
 
@@ -118,6 +119,14 @@ class MiscCheck(CheckConfig):
         if self.script.user is not None:
             yield "user", (self.script.user, self.script.group)
 
+    def for_member(self, endpoint: Endpoint, weight: int) -> MiscCheck:
+        """All members have the same command, so only the environment can name the server."""
+        environment = (
+            ("KEEPALIVE_SERVER_ADDRESS", str(endpoint.address)),
+            ("KEEPALIVE_SERVER_PORT", str(endpoint.port)),
+        )
+        return replace(self, script=replace(self.script, environment=environment))
+
     def identity(self) -> tuple[object, ...]:
         return (self.KIND, self.dynamic, self.script.argv, self.script.user, self.script.group)
 
@@ -181,7 +190,7 @@ def evaluate(result: Exit, dynamic: bool) -> Verdict:
 
 
 def sharing_key(config: MiscCheck) -> object:
-    return (config.identity(), config.timeout or config.service_delay_loop)
+    return (config.identity(), config.timeout or config.service_delay_loop, *config.script.environment)
 
 
 CHECKER: Final = Checker("MISC_CHECK", MiscCheck, misc_check, sharing_key=sharing_key, child=True)

@@ -55,10 +55,11 @@ class NodeDescription:
         total, down, time_slice = 0, [], TimeSlice()
         for service in list(self._services()):
             if not service.suspended:
-                total += len(service.servers)
+                staying = [server for server in service.servers if not server.rs.is_leaving]
+                total += len(staying)
                 down += [
                     f"{rs_name(service.vs, server.rs.endpoint)} of {vs_name(service.vs)}"
-                    for server in service.servers
+                    for server in staying
                     if not server.alive
                 ]
             await time_slice.checkpoint()

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.aliases.names import FORMER_KINDS
-from keepalive_py.health.events import CheckReported, Event, ServerEvent
+from keepalive_py.health.events import CheckReported, Event, ServerEvent, is_health_of_leaver
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields, kind
 from keepalive_py.health.messages.names import rs_name, vs_name
@@ -118,6 +118,8 @@ class EventLog:
         at = self.clock()
         for event in events:
             if isinstance(event, CheckReported):  # only triggers a mail
+                continue
+            if is_health_of_leaver(event):  # alerts and webhooks would take it for a fault
                 continue
             self.counts[kind(type(event).__name__), event.reason.value] += 1
             entry = self._append(at, event)

@@ -420,7 +420,9 @@ def service_metrics(out: Exposition, row: Json) -> None:
 
 
 def server_metrics(out: Exposition, server: Json, labels: str) -> None:
-    out.add("server_up", server["alive"], labels)
+    has_left = server["state"] == "leaving"  # it is expected to stop, which must not raise an alert
+    if not has_left:
+        out.add("server_up", server["alive"], labels)
     if server["effective_weight"] is not None:
         out.add("server_weight", server["effective_weight"], labels)
     out.add("server_configured_weight", server["configured_weight"], labels)
@@ -440,7 +442,8 @@ def server_metrics(out: Exposition, server: Json, labels: str) -> None:
         counter_metrics(out, "server", server["counters"], labels)
     for index, check in enumerate(server["checks"]):
         mine = f"{labels},{check_labels(check['kind'], index)}"
-        out.add("check_up", check["up"], mine)
+        if not has_left:
+            out.add("check_up", check["up"], mine)
         if check["duration_seconds"] is not None:
             out.add("check_last_duration_seconds", check["duration_seconds"], mine)
 

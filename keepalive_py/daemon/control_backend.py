@@ -327,7 +327,7 @@ def config_source(options: Options) -> Json:
 
 def count_servers(services: list[ServiceState], emptied_by_override: int) -> Json:
     """Count services and servers by state. `emptied_by_override`: services without a usable server."""
-    servers = [server for service in services for server in service.servers]
+    servers = [server for service in services for server in service.servers if not server.rs.is_leaving]
     return {
         "services": {
             "total": len(services),

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
@@ -25,21 +25,23 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.events import CheckFailed, Event, ServerDown
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.order import HASHING
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.pools.dns.answers import Resolver
-from keepalive_py.pools.dns.follower import Subscription, subscription_of
+from keepalive_py.pools.dns.follower import Follower, Subscription, subscription_of
 from keepalive_py.pools.dns.followers import Followers
-from keepalive_py.pools.members import can_have, destinations_of, pools_of
+from keepalive_py.pools.dns.listing import Listing
+from keepalive_py.pools.members import can_have, destinations_of, pools_of, source_of
 from keepalive_py.pools.problems import listing_problems, stand_in_problems
 from keepalive_py.pools.registered import RegisteredServers
 from keepalive_py.pools.roster import Leaver, Observations, Roster
 from keepalive_py.pools.rosters import Rosters
 from keepalive_py.pools.saved import SavedRoster, read_rosters, restore_roster, snapshot_of, write_rosters
-from keepalive_py.pools.server_health import health_of
+from keepalive_py.pools.server_health import has_failed_since
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -53,6 +55,7 @@ __all__ = ["LivePools"]
 GATHER_TIME: Final = 0.05  # seconds in which several answers are applied together
 HANDOVER_INTERVAL: Final = 0.25  # seconds between two reviews while servers stand in
 DRAIN_INTERVAL: Final = 1.0  # seconds between two reviews while servers are drained or kept
+FIRST_ANSWER_TIMEOUT: Final = 3.0  # seconds for which saved servers wait after a start with an empty table
 MAX_DUTY_CYCLE: Final = 0.05  # of the time that counting connections may take
 
 DEPARTURE_TEXTS: Final = {
@@ -85,6 +88,8 @@ class LivePools(Component):
         self._followers = Followers(open_resolver, self._on_dns_change)
         self._subscribers: dict[Subscription, list[str]] = {}  # the keys of the rosters
         self._with_news: set[str] = set()  # rosters whose DNS has changed since their last review
+        self._with_failures: set[str] = set()  # rosters in which a server may have failed since then
+        self._answer_deadline = math.inf  # on the clock of `_now`; it is set when the questions begin
         self._is_replicated = False
         self._condition = Condition()
         self._wake = asyncio.Event()
@@ -126,7 +131,10 @@ class LivePools(Component):
         marks = await self._balancer.desired.allocate_fwmarks(written, table)
         for roster in self._rosters.by_key.values():
             pools = pools_of(roster.written)
-            for destination in destinations_of(roster.written, written, table, marks):
+            destinations = destinations_of(roster.written, written, table, marks)
+            if not destinations:
+                roster.wait_for_answer()
+            for destination in destinations:
                 if any(can_have(pool, destination.endpoint) for pool in pools):
                     server = RealServer(
                         endpoint=destination.endpoint,
@@ -157,6 +165,7 @@ class LivePools(Component):
             for listing in roster.listings.values():
                 self._subscribers.setdefault(subscription_of(listing.pool), []).append(key)
         self._with_news.update(changed)
+        self._with_failures.update(changed)  # a start or a reload can bring failed servers without an event
         return changed
 
     async def reload_obstacle(self, config: Config) -> str:
@@ -169,9 +178,12 @@ class LivePools(Component):
 
     async def configure(self, config: Config) -> None:
         await self._followers.follow(self._subscribers)
+        self._answer_deadline = min(self._answer_deadline, self._now() + FIRST_ANSWER_TIMEOUT)
         self._review_soon()
 
     async def follow_pools(self, change: PoolChange) -> None:
+        for vs in change.after.virtual_servers:  # a server may have returned as a failed one
+            self._with_failures.update(self._rosters.keys_like(vs))
         self._review_soon()
 
     def _review_soon(self) -> None:
@@ -193,12 +205,19 @@ class LivePools(Component):
         self._with_news.update(self._subscribers.get(subscription, ()))
         self._wake.set()
 
+    def on_events(self, events: Sequence[Event]) -> None:
+        for event in events:
+            if isinstance(event, CheckFailed | ServerDown) and event.rs.source:
+                self._with_failures.update(self._rosters.keys_like(event.vs))
+                self._wake.set()
+
     async def _run(self) -> None:
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._review_interval()):
                     await self._wake.wait()
-                await asyncio.sleep(GATHER_TIME)
+                if not any(roster.awaits_answer for roster in self._rosters.by_key.values()):
+                    await asyncio.sleep(GATHER_TIME)
             self._wake.clear()
             async with self._reloader.lock:
                 with log.attempt("the change of pools"):
@@ -207,13 +226,15 @@ class LivePools(Component):
     def _review_interval(self) -> float | None:
         """Return the seconds until the next review; None while only a change can make one necessary."""
         moving = [roster for roster in self._rosters.by_key.values() if roster.is_moving]
-        if any(roster.leavers_in(Departure.STANDING_IN) for roster in moving):
+        if any(roster.awaits_answer or roster.leavers_in(Departure.STANDING_IN) for roster in moving):
             return HANDOVER_INTERVAL
         return DRAIN_INTERVAL if moving else None
 
     async def _follow_changes(self) -> None:
         rosters = self._rosters.by_key
-        keys = [key for key, roster in rosters.items() if roster.is_moving or key in self._with_news]
+        changed = self._with_news | self._with_failures
+        self._with_failures = set()
+        keys = [key for key, roster in rosters.items() if roster.is_moving or key in changed]
         await self._review(keys, await self._read_counters(keys))
         effective = self._rosters.effective()
         running = self._reloader.running
@@ -252,43 +273,70 @@ class LivePools(Component):
         for key in keys:
             roster = self._rosters.by_key[key]
             service = services.get(key)
-            self._follow_answers(key, roster, service)
-            connections = self._count_connections(service, counters) if service and counters else {}
-            before = service.vs if service else None
-            is_changed = roster.review(
-                Observations(self._now(), service, connections, self._is_shared(roster))
-            )
-            if is_changed and before is not None:
-                log_changes(before, roster.effective)
+            self._take_replies(key, roster)
+            seen = self._observe(roster, service, counters)
+            is_changed = roster.review(seen)
+            if service is not None:
+                if is_changed:
+                    log_changes(service.vs, roster.effective)
+                self._remove_finished(roster, service, seen)
             await time_slice.checkpoint()
 
-    def _follow_answers(self, key: str, roster: Roster, service: ServiceState | None) -> None:
-        has_news = key in self._with_news
-        self._with_news.discard(key)
-        health = partial(health_of, [service] if service else [])
+    def _followed(self, roster: Roster) -> Iterator[tuple[Listing, Follower]]:
         for listing in roster.listings.values():
             follower = self._followers.get(subscription_of(listing.pool))
-            if follower is None or follower.answer is None:
-                continue
-            # While DNS fails, the servers that max_removals keeps stay too.
-            if has_news or (listing.lapses.kept and follower.failure is None):
-                listing.follow(roster.written, follower.answer, health, self._now())
+            if follower is not None:
+                yield listing, follower
+
+    def _take_replies(self, key: str, roster: Roster) -> None:
+        if key not in self._with_news:
+            return
+        self._with_news.discard(key)
+        for listing, follower in self._followed(roster):
+            if follower.answer is not None and not follower.is_denied:
+                listing.take_answer(roster.written, follower.answer, self._now())
+            if follower.failure is not None:
+                listing.take_failure(self._now(), is_denied=follower.is_denied)
+
+    def _observe(self, roster: Roster, service: ServiceState | None, counters: Counters) -> Observations:
+        now = self._now()
+        followed = list(self._followed(roster))
+        replies = sum(bool(follower.answer or follower.failure) for _, follower in followed)
+        is_pending = replies < len(roster.listings) and now < self._answer_deadline
+        if service is None:
+            return Observations(now, is_shared=self._is_shared(roster), is_answer_pending=is_pending)
+        listed_until = {
+            source_of(listing.pool): follower.listed_until - listing.look_back
+            for listing, follower in followed
+        }
+        failed = {
+            server.rs.endpoint
+            for server in service.servers
+            if has_failed_since(server, listed_until.get(server.rs.source, math.inf))
+        }
+        connections = self._count_connections(service, counters) if counters else {}
+        return Observations(now, service, connections, self._is_shared(roster), failed, is_pending)
+
+    def _remove_finished(self, roster: Roster, service: ServiceState, seen: Observations) -> None:
+        finished = roster.find_finished(seen, self._clock_offset)
+        for server in finished:
+            server.finishing_since = None
+        if finished:
+            self._balancer.on_pools_changed([service], ())
 
     def _count_connections(self, service: ServiceState, counters: Counters) -> dict[Endpoint, int]:
         connections = {}
-        for index, server in enumerate(service.vs.real_servers):
-            if server.departure is Departure.DRAINING:
+        for index, server in enumerate(service.servers):
+            if server.rs.departure is Departure.DRAINING or server.finishing_since is not None:
                 count = count_of_server(self._balancer, service, index, counters).connections
                 if count is not None:
-                    connections[server.endpoint] = count
+                    connections[server.rs.endpoint] = count
         return connections
 
     def _find_problems(self) -> Iterator[Problem]:
         for roster in self._rosters.by_key.values():
-            for listing in roster.listings.values():
-                follower = self._followers.get(subscription_of(listing.pool))
-                if follower is not None:
-                    yield from listing_problems(roster, listing, follower.answer, follower.failure)
+            for listing, follower in self._followed(roster):
+                yield from listing_problems(roster, listing, follower.answer, follower.failure)
             yield from stand_in_problems(roster, self._now())
 
     # ------------------------------------------------------------ the state directory

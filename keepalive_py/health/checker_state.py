@@ -227,6 +227,8 @@ class CheckerState:
 
     def adopt(self, config: CheckConfig) -> None:
         """Continue with a changed configuration of the same check."""
+        if self.requested_weight is not None:
+            self.requested_weight = config.carry_weight(self.config, self.requested_weight)
         self.config, self.saved_name = config, ""
         self.failures = min(self.failures, config.retry)
         self.successes = min(self.successes, config.rise - 1)

@@ -35,7 +35,7 @@ class State(enum.Enum):
     SUPPRESSED = "suppressed"
     EJECTED = "ejected"
     STANDBY = "standby"  # up, while the other real servers serve: the primaries or the backups
-    WAITING = "waiting"  # up, while the sorry server serves
+    WAITING = "waiting"  # up, while the sorry server serves or DNS has not replied after a start
 
 
 Standing = tuple[State, int | None]  # the weight is None for a server that is not in the table
@@ -93,7 +93,11 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     """Return the state and the weight that a server has by its health."""
     rs = server.rs
     if server.failed and not (server.held and tier is Tier.PRIMARY):
+        if server.finishing_since is not None:
+            return State.DOWN, _idle_weight(service, inhibits=True)
         state = State.DOWN
+    elif rs.awaits_dns:
+        return State.WAITING, None
     elif server.suppressed and not server.failed:
         state = State.SUPPRESSED
     elif tier is Tier.SORRY and service.quorum_up:
@@ -126,6 +130,7 @@ def decide(service: ServiceState) -> Decision:
         if not weight:
             ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
             ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
+            ends_persistence |= weight == 0 and server.finishing_since is not None
             has_failed = vs.observe_clients and state in (State.EJECTED, State.DOWN)
             ejects |= weight == 0 and has_failed
             keeps_persistence |= weight == 0 and not has_failed

@@ -249,3 +249,8 @@ class ServiceRemoved(Event):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceWithdrawn(Event):
     """All its real servers were removed: quorum_down, FIFO and mail are due."""
+
+
+def is_health_of_leaver(event: Event) -> bool:
+    """Return whether it is about the health of a server that has left its pool, and is expected to stop."""
+    return isinstance(event, (CheckEvent, ServerUp, ServerDown)) and event.rs.is_leaving

@@ -13,6 +13,7 @@ first, and only then is a server held that is down. The caller updates the quoru
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from keepalive_py.health.decision import scaled_weight, tier_of
 from keepalive_py.health.events import (
@@ -30,13 +31,25 @@ from keepalive_py.health.override import Overrides
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 from keepalive_py.health.verdict import Reason
+from keepalive_py.net import Protocol
+
+# A server that shuts down still answers. The clients of a silent one would only hang if it stayed.
+HOST_IS_GONE: Final = (Reason.TIMEOUT, Reason.UNREACHABLE, Reason.PEER_DOWN)
 
 
 def on_down(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
     """Handle that `server` was alive and is down now."""
     damping.charge(server, service.vs.damping_half_life, now)
     slow_start.end(server)
+    if reason not in HOST_IS_GONE and not server.suppressed:
+        begin_finishing(service, server, now)
     return [] if server.suppressed else leave_pool(service, server, now, reason)
+
+
+def begin_finishing(service: ServiceState, server: ServerState, now: float) -> None:
+    """Let a failed server of a pool keep its connections: it may be shutting down before its source knows."""
+    if server.rs.source and service.vs.protocol is not Protocol.UDP and not server.rs.inhibit_on_failure:
+        server.finishing_since = now
 
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
@@ -59,6 +72,9 @@ def leave_pool(service: ServiceState, server: ServerState, now: float, reason: R
 
 def on_up(service: ServiceState, server: ServerState, now: float) -> list[Event]:
     """Handle that `server` was down and is alive again."""
+    server.finishing_since = None
+    if server.last_down_at is not None:
+        server.last_down_at = now
     if server.held:
         server.change(held=False)
         return [ServerReleased(at=now, reason=Reason.RECOVERED, vs=service.vs, rs=server.rs)]
@@ -140,6 +156,8 @@ def release_held(service: ServiceState, now: float) -> list[Event]:
     events: list[Event] = []
     for server in depool.releasable(service):
         server.change(held=False)
+        if server.finishing_since is not None:
+            server.finishing_since = now  # it has got clients until now
         events.append(ServerDown(at=now, reason=Reason.RELEASED, vs=service.vs, rs=server.rs))
     return events
 

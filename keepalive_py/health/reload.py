@@ -15,6 +15,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple, TypeVar
 
+from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import Config, GroupMember, RealServer, SorryServer, VirtualServer
 from keepalive_py.health.checker_state import CheckerState, target_of
 from keepalive_py.health.events import (
@@ -42,7 +43,7 @@ from keepalive_py.health.lifecycle import (
     remove,
     withdraw,
 )
-from keepalive_py.health.membership import leave_pool, reapply_guards
+from keepalive_py.health.membership import begin_finishing, leave_pool, reapply_guards
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState, Tier
 from keepalive_py.health.suspension import is_suspended
@@ -225,7 +226,12 @@ def _keep(
     if rs is server.rs:
         return []
     was_alive, was_serving, weight = server.alive, server.serving, server.weight
+    has_returned = server.rs.departure is Departure.DRAINING and rs.departure is Departure.NONE
     _adopt(server, rs, context)
+    if server.alive or not rs.source:
+        server.finishing_since = None
+    elif has_returned:
+        begin_finishing(service, server, context.now)
     gains.kept.append((server, weight))
     if server.alive == was_alive:
         return []

@@ -55,6 +55,10 @@ def _server(server: ServerState, offset: float, due: Due) -> Json:
         saved["suppressed"] = True
     if server.ramp_since is not None:
         saved["ramp_since"] = round(server.ramp_since + offset, 3)
+    if server.finishing_since is not None:
+        saved["finishing_since"] = round(server.finishing_since + offset, 3)
+    if server.last_down_at is not None and server.rs.source:
+        saved["last_down_at"] = round(server.last_down_at + offset, 3)
     if server.penalty:
         saved["penalty"] = round(server.penalty, 3)
         saved["penalty_at"] = round(server.penalty_at + offset, 3)
@@ -153,6 +157,8 @@ class _SavedServer:
     penalty: float
     penalty_at: float
     checks: tuple[_SavedCheck, ...]
+    finishing_since: float | None
+    last_down_at: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +227,10 @@ class SavedState:
         server.suppressed = saved.suppressed
         server.ramp_since = None if saved.ramp_since is None else min(now, saved.ramp_since)
         server.penalty, server.penalty_at = saved.penalty, min(now, saved.penalty_at)
+        if saved.finishing_since is not None and server.rs.source and not server.alive:
+            server.finishing_since = min(now, saved.finishing_since)
+        if saved.last_down_at is not None:
+            server.last_down_at = min(now, saved.last_down_at)
         self.servers += 1
         self.down += not server.alive
 
@@ -247,6 +257,8 @@ def _read_service(saved: Json, offset: float) -> _SavedService:
 
 def _read_server(saved: Json, offset: float) -> _SavedServer:
     ramp_since = saved.get("ramp_since")
+    finishing_since = saved.get("finishing_since")
+    last_down_at = saved.get("last_down_at")
     return _SavedServer(
         _text(saved["name"]),
         _number(saved["since"]) - offset,
@@ -256,6 +268,8 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
         _number(saved.get("penalty", 0)),
         _number(saved.get("penalty_at", 0)) - offset,
         tuple(_read_check(check, offset) for check in saved["checks"]),
+        None if finishing_since is None else _number(finishing_since) - offset,
+        None if last_down_at is None else _number(last_down_at) - offset,
     )
 
 

@@ -63,6 +63,10 @@ class ServerState:
     `override` is the operator's; `is_grace_over`: as a drain it may end flows of UDP. `ejection`: clients
     fail at the server.
 
+    For the servers of pools: `finishing_since`: it has failed then, and stays in the table with weight 0
+    until its roster finds it drained. `last_down_at`: the last time at which a failed check kept it
+    down. `starts_full_until`: it needs no slow start if it is up by then.
+
     Only the methods may assign `failed`, `weight`, `held`, `suppressed`, `override` and `ejection` of a
     server in service: they keep its sums.
     """
@@ -71,8 +75,10 @@ class ServerState:
         "checkers",
         "ejection",
         "failed",
+        "finishing_since",
         "held",
         "is_grace_over",
+        "last_down_at",
         "override",
         "penalty",
         "penalty_at",
@@ -81,6 +87,7 @@ class ServerState:
         "service",
         "share",
         "since",
+        "starts_full_until",
         "suppressed",
         "weight",
     )
@@ -101,10 +108,18 @@ class ServerState:
         self.override: Override | None = None
         self.is_grace_over = False
         self.ejection: Ejection | None = None
+        self.finishing_since: float | None = None
+        self.last_down_at: float | None = None
+        self.starts_full_until: float | None = None
 
     @property
     def alive(self) -> bool:
         return self.failed == 0
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether a check has failed. One that waits for its first result has not."""
+        return not self.alive and any(checker.has_run and not checker.up for checker in self.checkers)
 
     @property
     def serving(self) -> bool:
@@ -207,6 +222,7 @@ class ServiceState:
     __slots__ = (
         "alive_weight", "backups", "closed", "kept", "members", "primaries", "quorum_up", "reported_tier",
         "servers", "since", "size", "sorry_twin", "suspended", "vs", "ejected", "was_in_use", "removes_idle",
+        "had_servers",
     )  # fmt: skip
 
     def __init__(self, vs: VirtualServer, members: tuple[GroupMember, ...], now: float) -> None:
@@ -218,6 +234,7 @@ class ServiceState:
         self.reported_tier = Tier.PRIMARY
         self.closed = self.was_in_use = False
         self.removes_idle = False
+        self.had_servers = False
         self.quorum_up = False
         self.suspended = False
         self.since = now
@@ -238,6 +255,7 @@ class ServiceState:
     def put(self, servers: Iterable[ServerState]) -> None:
         """Replace the servers; they are parallel to `vs.real_servers`."""
         self.servers = tuple(servers)
+        self.had_servers |= bool(self.servers)
         self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
         self.sorry_twin, sorry = None, self.vs.sorry_server
         for server in self.servers:
@@ -248,8 +266,8 @@ class ServiceState:
 
     @property
     def awaits_first_servers(self) -> bool:
-        """Whether its servers come from DNS and there is none yet. A later answer never empties a pool."""
-        return not self.servers and self.vs.is_filled_from_dns
+        """Whether its servers come from DNS and it has not had any yet."""
+        return not self.had_servers and self.vs.is_filled_from_dns
 
     @property
     def has_first_verdicts(self) -> bool:

@@ -17,6 +17,7 @@ from keepalive_py.plan.table import Destination, Table
 __all__ = [
     "Member",
     "can_have",
+    "destination_of",
     "destinations_of",
     "fill_pools",
     "fill_pools_from_table",
@@ -60,15 +61,20 @@ def can_have(pool: DnsPool, endpoint: Endpoint) -> bool:
     return pool.allows(endpoint.address) and (is_any_port or endpoint.port == pool.endpoint.port)
 
 
+def destination_of(pool: DnsPool, member: Member) -> Endpoint:
+    """Return the endpoint that the member has as a real server."""
+    has_own_port = pool.has_srv_records and pool.forwarding in PORT_CHANGING
+    return member.endpoint if has_own_port else Endpoint(member.endpoint.address, pool.endpoint.port)
+
+
 def server_of(pool: DnsPool, member: Member) -> RealServer:
     """Return the real server with the settings and checks of the pool."""
-    has_own_port = pool.has_srv_records and pool.forwarding in PORT_CHANGING
-    port = member.endpoint.port if has_own_port else pool.endpoint.port
     values = {name: getattr(pool, name) for name in SERVER_FIELDS}
-    values["endpoint"] = Endpoint(member.endpoint.address, port)
+    values["endpoint"] = destination_of(pool, member)
     values["weight"] = pool.weight if member.weight is None else member.weight
     values["is_backup"] = member.is_backup
-    values["checks"] = tuple(_check_of(check, pool, member) for check in pool.checks)
+    checks = (check.for_member(member.endpoint, values["weight"]) for check in pool.checks)
+    values["checks"] = tuple(_check_of(check, pool, member) for check in checks)
     values["source"] = source_of(pool)
     return RealServer(**values)
 

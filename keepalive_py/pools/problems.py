@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from keepalive_py.config.blocks.dns_pool import MAX_TTL
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.pools.dns.answers import Answer, Cause, LookupFailed
@@ -16,6 +18,7 @@ __all__ = ["listing_problems", "stand_in_problems"]
 
 MAX_NAMED: Final = 5  # servers in a message
 MAX_HANDOVER_TIME: Final = 10.0  # seconds for which servers stand in before that is a problem
+HOLD_TIME_MARGIN: Final = 10  # times the longest absence so far; with random answers, longer ones will come
 
 NAME_SERVER_REMEDY: Final = "check the name server, and that it takes TCP from this node"
 RECORDS_REMEDY: Final = "check the name and its records; the name must be complete, without a search domain"
@@ -27,23 +30,34 @@ def listing_problems(
 ) -> Iterator[Problem]:
     where = f"dns_pool {listing.pool.name}"
     if failure is not None:
-        effect = "the pool stays as it is" if listing.members else "the servers of the pool are unknown"
-        what = f"DNS gives no usable answer ({failure.cause.value}): {effect}"
+        what = f"DNS gives no usable answer ({failure.cause.value}): {_effect_of(failure, listing)}"
         yield Problem(
             "dns_failed", what, where, failure.detail, REMEDIES.get(failure.cause, NAME_SERVER_REMEDY)
         )
     elif answer is not None and answer.unresolved:
-        what = "a target of SRV has no known address, so no server leaves the pool"
+        what = "a target of SRV has no known address, so no working server leaves the pool"
         remedy = "give the target an address, or remove its SRV record"
         yield Problem("dns_failed", what, where, _name_some(answer.unresolved), remedy)
     if listing.left_out:
         what = f"servers that DNS lists are left out of {vs_name(roster.written)}"
         evidence = _name_some([f"{server.endpoint} ({server.reason})" for server in listing.left_out])
         yield Problem("dns_left_out", what, where, evidence, "correct the records, or the dns_pool")
-    if listing.lapses.kept:
+    if listing.kept:
         what = "DNS has dropped more servers than max_removals allows; they stay while their checks pass"
         remedy = "mend the records, or drain and stop those servers"
-        yield Problem("dns_servers_kept", what, where, _name_some(list(listing.lapses.kept)), remedy)
+        yield Problem("dns_servers_kept", what, where, _name_some(listing.kept), remedy)
+    if listing.returns.frequent:
+        what = "working servers keep leaving DNS and returning, which moves their clients"
+        minutes = math.ceil(HOLD_TIME_MARGIN * listing.returns.longest_absence / 60)
+        seconds = min(60 * minutes, MAX_TTL)
+        remedy = f"if each answer has only a part of the servers, set `hold_time {seconds}` in the dns_pool"
+        yield Problem("dns_servers_return", what, where, _name_some(listing.returns.frequent), remedy)
+
+
+def _effect_of(failure: LookupFailed, listing: Listing) -> str:
+    if failure.cause.is_denial:
+        return "its servers stay until their checks fail" if listing.members else "the pool is empty"
+    return "the pool stays as it is" if listing.members else "the servers of the pool are unknown"
 
 
 def stand_in_problems(roster: Roster, now: float) -> Iterator[Problem]:

@@ -7,12 +7,13 @@
 | DRAINING | has weight 0 | its connections have ended, or `drain_timeout` has passed |
 | ENDED | has left the table, which ends its connections | the kernel has had time for that |
 
-A server that returns to its source continues with its health, from any of these.
+A server that returns to its source continues with its health, from any of these. One that fails while it is
+still listed is drained by the same rule, because a server often closes its port before its source drops it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
@@ -58,13 +59,17 @@ class Observations(NamedTuple):
     """What this node knows about the servers of a virtual server.
 
     `service` is None before its start. `connections` has the open ones of drained servers, as far as they are
-    known. `is_shared`: other nodes rely on this one having the same servers as they have.
+    known. `is_shared`: other nodes rely on this one having the same servers as they have. `failed` has the
+    servers whose checks fail, or have failed since their source last listed them. `is_answer_pending`: the
+    first reply of DNS is still worth waiting for.
     """
 
     now: float
     service: ServiceState | None = None
     connections: Mapping[Endpoint, int] = {}
     is_shared: bool = False
+    failed: Collection[Endpoint] = ()
+    is_answer_pending: bool = False
 
 
 def listing_key(pool: DnsPool) -> str:
@@ -91,15 +96,17 @@ class Roster:
         self.leavers: dict[Endpoint, Leaver] = {}
         self._listed: dict[Endpoint, RealServer] = {}
         self._is_udp = False  # only the running service knows the lines of its group
+        self._finishing_since: list[float] = []  # of the listed servers that have failed and are drained
+        self._unconfirmed: set[str] | None = None  # the saved members, while they wait for DNS
 
     # ------------------------------------------------------------ what it begins with
 
-    def succeed(self, former: Roster, *, is_reload: bool) -> None:
+    def succeed(self, former: Roster, now: float, *, is_reload: bool) -> None:
         """Continue what the roster of the previous configuration has begun."""
         for key, listing in self.listings.items():
             if key in former.listings:
-                known = former.listings[key]
-                self.listings[key] = Listing(listing.pool, known.members.values(), known.lapses)
+                listing.succeed(former.listings[key], now)
+        self._unconfirmed = former._unconfirmed
         for endpoint, leaver in former.leavers.items():
             server = self._adapt(leaver.server) if is_reload else leaver.server
             self.leavers[endpoint] = Leaver(server, leaver.since)
@@ -115,9 +122,18 @@ class Roster:
         """Continue the departure of a server that only the state directory or the kernel's table knows."""
         self.leavers.setdefault(leaver.server.endpoint, Leaver(self._adapt(leaver.server), leaver.since))
 
+    def wait_for_answer(self) -> None:
+        """Keep the saved servers out of the table until DNS has replied. Their addresses may have gone to
+        other applications while this node was off."""
+        if self.listings and (self._member_names() or self.leavers):
+            self._unconfirmed = self._member_names()
+
+    def _member_names(self) -> set[str]:
+        return {name for listing in self.listings.values() for name in listing.members}
+
     def _add_leaver(self, server: RealServer, now: float) -> None:
         departure = Departure.STANDING_IN if server.departure is Departure.NONE else server.departure
-        self.leavers[server.endpoint] = Leaver(replace(server, departure=departure), now)
+        self.leavers[server.endpoint] = Leaver(replace(server, departure=departure, awaits_dns=False), now)
 
     def _adapt(self, server: RealServer) -> RealServer:
         """Return a server of another configuration as this one can run it.
@@ -139,6 +155,8 @@ class Roster:
     def review(self, seen: Observations) -> bool:
         """Let the servers follow their sources, and move the leavers on. Return whether anything changed."""
         self._is_udp = seen.service is not None and seen.service.is_udp
+        for listing in self.listings.values():
+            listing.review(seen.failed, seen.now)
         listed = self._list_servers()
         for endpoint, server in self._listed.items():
             if endpoint not in listed:
@@ -153,11 +171,34 @@ class Roster:
                 if moved is not None:
                     leavers[endpoint] = moved
         self.leavers = dict(list(leavers.items())[-MAX_LEAVERS:])
-        effective = with_servers(self.written, self._in_order())
+        servers = self._in_order()
+        if not seen.is_answer_pending:
+            self._unconfirmed = None
+        if self.awaits_answer:
+            written = {server.endpoint for server in self.written.real_servers}
+            servers = [replace(server, awaits_dns=server.endpoint not in written) for server in servers]
+        effective = with_servers(self.written, servers)
         if effective.real_servers == self.effective.real_servers:
             return False
         self.effective = effective
         return True
+
+    def find_finished(self, seen: Observations, clock_offset: float) -> list[ServerState]:
+        """Return the listed servers that have failed, and whose drain is over. `clock_offset` turns the times
+        of their health into those of `seen`."""
+        self._finishing_since = []
+        if seen.service is None:
+            return []
+        finished = []
+        for state in seen.service.servers:
+            if state.finishing_since is None or state.held or state.rs.endpoint not in self._listed:
+                continue
+            since = state.finishing_since + clock_offset
+            if self._is_drained(state.rs.endpoint, since, seen):
+                finished.append(state)
+            else:
+                self._finishing_since.append(since)
+        return finished
 
     def _list_servers(self) -> dict[Endpoint, RealServer]:
         """Return the servers of the file and the pools. Of equal ones, that of the file counts."""
@@ -179,6 +220,8 @@ class Roster:
         """Return the test of whether the listed servers cannot yet do without one that leaves."""
         if seen.service is None:
             return lambda server: True  # no check has run yet
+        if self.awaits_answer and self._member_names() != self._unconfirmed:
+            return lambda server: False  # the saved servers are outdated, and have no clients to keep
         known_sources = {source_of(listing.pool) for listing in self.listings.values() if listing.members}
         lacks_an_answer = any(not listing.members for listing in self.listings.values())
 
@@ -215,20 +258,26 @@ class Roster:
         if server.departure is Departure.DRAINING:
             return self._advance_drain(leaver, seen)
         is_serving = state is None or state.serving
-        if is_serving and needs_stand_in(server):
+        is_denied = all(listing.has_reply for listing in self.listings.values())
+        is_gone = is_denied and server.endpoint in seen.failed
+        if is_serving and not is_gone and needs_stand_in(server):
             return leaver
-        if is_serving or server.inhibit_on_failure or seen.is_shared:
+        is_finishing = state is not None and state.finishing_since is not None
+        if is_serving or is_finishing or server.inhibit_on_failure or seen.is_shared:
             return leaver.moved_to(Departure.DRAINING, seen.now)
         return None  # its checks have taken it out of the table already
 
     def _advance_drain(self, leaver: Leaver, seen: Observations) -> Leaver | None:
-        drained_for = seen.now - leaver.since
-        is_idle = seen.connections.get(leaver.server.endpoint) == 0
+        endpoint = leaver.server.endpoint
+        if not self._is_drained(endpoint, leaver.since, seen):
+            return leaver
+        return None if seen.connections.get(endpoint) == 0 else leaver.moved_to(Departure.ENDED, seen.now)
+
+    def _is_drained(self, endpoint: Endpoint, since: float, seen: Observations) -> bool:
+        drained_for = seen.now - since
         if drained_for >= self.drain_timeout:
-            return None if is_idle else leaver.moved_to(Departure.ENDED, seen.now)
-        if is_idle and drained_for >= MIN_DRAIN_TIME and not seen.is_shared:
-            return None
-        return leaver
+            return True
+        return seen.connections.get(endpoint) == 0 and drained_for >= MIN_DRAIN_TIME and not seen.is_shared
 
     def _in_order(self) -> list[RealServer]:
         """Return all servers. A leaver stands where its source would list it, so that no server has to move
@@ -262,7 +311,13 @@ class Roster:
     @property
     def is_moving(self) -> bool:
         """Whether time, checks or connections can change it, while its sources do not."""
-        return bool(self.leavers) or any(listing.lapses.kept for listing in self.listings.values())
+        if self.leavers or self._finishing_since or self.awaits_answer:
+            return True
+        return any(listing.is_moving for listing in self.listings.values())
+
+    @property
+    def awaits_answer(self) -> bool:
+        return self._unconfirmed is not None
 
     def leavers_in(self, departure: Departure) -> list[Leaver]:
         return [leaver for leaver in self.leavers.values() if leaver.server.departure is departure]
@@ -270,4 +325,5 @@ class Roster:
     def needs_connections(self, now: float, *, is_shared: bool) -> bool:
         """Return whether the next review depends on the number of connections."""
         earliest_end = self.drain_timeout if is_shared else 0.0
-        return any(now - leaver.since >= earliest_end for leaver in self.leavers_in(Departure.DRAINING))
+        draining_since = [leaver.since for leaver in self.leavers_in(Departure.DRAINING)]
+        return any(now - since >= earliest_end for since in (*draining_since, *self._finishing_since))

@@ -20,6 +20,7 @@ class Rosters:
 
     def __init__(self) -> None:
         self.by_key: dict[str, Roster] = {}
+        self._keys_by_name: dict[str, list[str]] = {}
         self._written = Config()
         self._services: dict[str, VirtualServer] = {}  # all of the written configuration
         # Those that the last reload has removed. If it is undone while DNS is down, their members are needed.
@@ -48,6 +49,7 @@ class Rosters:
         if is_reload:
             self._removed = {key: roster for key, roster in before.items() if key not in rosters}
         self.by_key = rosters
+        self._keys_by_name = {}
         self._written = written
         self._services = services
         self._paired_from = ()
@@ -65,7 +67,7 @@ class Rosters:
             return None
         roster = Roster(vs)
         if former is not None:
-            roster.succeed(former, is_reload=is_reload)
+            roster.succeed(former, now, is_reload=is_reload)
         roster.take_over(self._handed_over(key, roster, is_reload=is_reload), now, is_reload=is_reload)
         return roster
 
@@ -93,6 +95,13 @@ class Rosters:
         if key not in self.by_key and key in self._services:
             self.by_key[key] = Roster(self._services[key])
         return self.by_key.get(key)
+
+    def keys_like(self, vs: VirtualServer) -> list[str]:
+        """Return the keys of the rosters of a virtual server, which can have several blocks."""
+        if not self._keys_by_name:
+            for key, roster in self.by_key.items():
+                self._keys_by_name.setdefault(service_key(roster.written), []).append(key)
+        return self._keys_by_name.get(service_key(vs), [])
 
     def pair_with(self, services: Sequence[ServiceState]) -> dict[str, ServiceState]:
         """Return the running services by their keys. A list stands for the same ones until `configure`."""

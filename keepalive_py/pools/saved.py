@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT, Departure
 from keepalive_py.config.model import Forwarding, RealServer
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.pools.dns.listing import Listing
+from keepalive_py.pools.dns.listing import SavedListing
+from keepalive_py.pools.dns.removals import Removals
 from keepalive_py.pools.lapses import Lapses
 from keepalive_py.pools.members import Member
 from keepalive_py.pools.roster import Leaver, Roster
@@ -25,11 +26,6 @@ POOLS: Final = Format("pools.json", 1)
 MAX_PORT: Final = 65535
 
 
-class SavedListing(NamedTuple):
-    members: tuple[Member, ...]
-    lapses: Lapses
-
-
 class SavedRoster(NamedTuple):
     """What a roster needs after a restart. It never changes, so a thread can write it."""
 
@@ -38,16 +34,14 @@ class SavedRoster(NamedTuple):
 
 
 def snapshot_of(roster: Roster) -> SavedRoster:
-    listings = {}
-    for key, listing in roster.listings.items():
-        listings[key] = SavedListing(tuple(listing.members.values()), listing.lapses)
+    listings = {key: listing.snapshot() for key, listing in roster.listings.items()}
     return SavedRoster(listings, tuple(roster.leavers.values()))
 
 
 def restore_roster(roster: Roster, saved: SavedRoster, now: float) -> None:
     for key, listing in roster.listings.items():
         if key in saved.listings:
-            roster.listings[key] = Listing(listing.pool, *saved.listings[key])
+            listing.restore(saved.listings[key], now)
     for leaver in saved.leavers:
         roster.restore(Leaver(leaver.server, min(leaver.since, now)))  # the clock may have been set back
 
@@ -71,8 +65,11 @@ def _roster_as_json(roster: SavedRoster) -> Json:
     for key, listing in roster.listings.items():
         pools[key] = {
             "members": [_member_as_json(member) for member in listing.members],
-            "kept": list(listing.lapses.kept),
-            "removed": listing.lapses.removed,
+            "kept": list(listing.removals.lapses.kept),
+            "removed": listing.removals.lapses.removed,
+            "surplus": listing.removals.surplus,
+            "vacancies": listing.removals.vacancies,
+            "denied": listing.denied,
         }
     return {"pools": pools, "leaving": [_leaver_as_json(leaver) for leaver in roster.leavers]}
 
@@ -104,10 +101,14 @@ def _parse_roster(entry: tuple[str, Json]) -> tuple[str, SavedRoster]:
 
 
 def _parse_listing(saved: Json) -> SavedListing:
-    # The checks have not run for a while, so the failure of a kept server starts anew.
     kept = {typed(name, str): None for name in saved["kept"]}
     removed = {name: _parse_time(at) for name, at in saved["removed"].items()}
-    return SavedListing(tuple(map(_parse_member, saved["members"])), Lapses(kept, removed))
+    # Release 0.6.0 has not written the other keys.
+    surplus = tuple(map(_parse_time, saved.get("surplus", ())))
+    vacancies = tuple(map(_parse_time, saved.get("vacancies", ())))
+    denied = tuple(typed(name, str) for name in saved.get("denied", kept))
+    members = tuple(map(_parse_member, saved["members"]))
+    return SavedListing(members, Removals(Lapses(kept, removed), surplus, vacancies), denied)
 
 
 def _parse_member(saved: Json) -> Member:

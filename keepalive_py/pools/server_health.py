@@ -8,7 +8,7 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.pools.lapses import Health
 
-__all__ = ["health_of"]
+__all__ = ["has_failed_since", "health_of"]
 
 
 def health_of(services: Iterable[ServiceState], endpoints: Collection[Endpoint]) -> dict[Endpoint, Health]:
@@ -26,5 +26,10 @@ def _judge(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
     checked = [server for server in servers if server.checkers]
     if not checked:
         return Health.UNCHECKED if servers else Health.UNUSED
-    failing = (any(each.has_run and not each.up for each in server.checkers) for server in checked)
-    return Health.FAILING if all(failing) else Health.PASSING
+    return Health.FAILING if all(server.is_failing for server in checked) else Health.PASSING
+
+
+def has_failed_since(server: ServerState, since: float) -> bool:
+    """Return whether its checks fail, or have failed after that time. Whatever passes them after a failure
+    may be another application that has got the address."""
+    return server.is_failing or (server.last_down_at is not None and server.last_down_at > since)

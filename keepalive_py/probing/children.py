@@ -128,7 +128,7 @@ class Launcher:
 
         Raises ProbeFailed(FAULT) if it cannot be executed, LocalProbeError if no child can be started.
         """
-        if any(child.argv == script.argv for child in self.stuck):
+        if any((child.argv, child.environment) == (script.argv, script.environment) for child in self.stuck):
             stuck = ProbeFailed(Reason.TIMEOUT, "its last run timed out and cannot be killed")
             raise _stall_of(script.argv[0]) or stuck
         program = script.argv[0]
@@ -167,6 +167,7 @@ class Launcher:
             raise local_error(error.errno or 0, "waiting for a child") from None
         child = Child(self._reactor, self, process, end, timeout, on_exit)
         child.argv = script.argv
+        child.environment = script.environment
         child.link_target = target.argv[0] if target.link else ""
         self.running.add(child)
         return child
@@ -197,17 +198,18 @@ class Launcher:
 
     def _start(self, script: Script) -> Process:
         credentials = self.credentials_of(script)
+        environment = self._environment | dict(script.environment)
         try:
             if credentials is not None and (chroot := coreutils_chroot()):
                 _check_executable(script.argv[0])
-                return self._spawn((*_chroot_command(chroot, credentials), *script.argv), None)
+                return self._spawn((*_chroot_command(chroot, credentials), *script.argv), environment, None)
             try:
-                return self._spawn(script.argv, credentials)
+                return self._spawn(script.argv, environment, credentials)
             except OSError as error:
                 if error.errno != errno.ENOEXEC:
                     raise
             # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
-            return self._spawn((SHELL, *script.argv), credentials)
+            return self._spawn((SHELL, *script.argv), environment, credentials)
         except OSError as error:
             number = error.errno or 0
             if number in EXEC_ERRORS:
@@ -217,11 +219,13 @@ class Launcher:
                 raise local_error(number, f"starting {script.argv[0]} as user {user}, {USER_NEEDS}") from None
             raise local_error(number, f"starting {script.argv[0]}") from None
 
-    def _spawn(self, argv: tuple[str, ...], credentials: Credentials | None) -> Process:
+    def _spawn(
+        self, argv: tuple[str, ...], environment: dict[str, str], credentials: Credentials | None
+    ) -> Process:
         if credentials is None:
-            return start(argv, self._environment)
+            return start(argv, environment)
         uid, gid, groups = credentials.uid, credentials.gid, credentials.groups
-        return start(argv, self._environment, user=uid, group=gid, extra_groups=groups)
+        return start(argv, environment, user=uid, group=gid, extra_groups=groups)
 
 
 @cache
@@ -272,6 +276,7 @@ class Child:
         "_process",
         "_reactor",
         "argv",
+        "environment",
         "link_target",
         "slot",
     )
@@ -293,6 +298,7 @@ class Child:
         self._is_timed_out = False
         self._on_exit: OnExit | None = on_exit
         self.argv: tuple[str, ...] = ()
+        self.environment: tuple[tuple[str, str], ...] = ()
         self.link_target = ""
         self.slot = NOT_SCHEDULED
         reactor.add(end, self)

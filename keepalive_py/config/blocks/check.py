@@ -166,6 +166,14 @@ class CheckConfig:
         """Return the checks of this block: itself, or with SMTP_CHECK one for each `host`."""
         return (self,)
 
+    def for_member(self, endpoint: Endpoint, weight: int) -> CheckConfig:
+        """Return this check of a `dns_pool` with what it has to know about one member, except its target."""
+        return self
+
+    def carry_weight(self, former: CheckConfig, requested: int) -> int:
+        """Return what a weight that the `former` version of this check has requested means now."""
+        return requested
+
     def partial_delay(self) -> float:
         """Return the seconds until the next part of a failed check that has several. HTTP_GET has its
         urls, and returns 0 with `fast_recovery`."""

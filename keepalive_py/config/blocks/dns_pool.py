@@ -108,10 +108,22 @@ class NameServerKind(Kind):
     def parse(self, line: LogicalLine) -> Endpoint:
         address = literal_address(only_word(line, "an IP address"))
         port = line.text(2)
+        if port is None and line.is_cut:  # dig and dnsmasq write ADDRESS#PORT
+            expected = f"a blank before the port or the comment, as in `nameserver {address} 8600`"
+            raise BadValue(f"what follows `{address}` is a comment, and not a port", expected=expected)
         return Endpoint(address, DNS_PORT if port is None else PORT.read(port, 2))
 
     def write(self, value: Endpoint) -> str:
         return f"{value.address} {value.port}"
+
+
+@dataclass(frozen=True, slots=True)
+class Percent(Integer):
+    """`20` or `20%`."""
+
+    def parse(self, line: LogicalLine) -> int:
+        text = only_word(line, f"a number {self.range}")
+        return self.read(text.removesuffix("%") or text)
 
 
 def _aim_at_family(draft: Draft, family: Family) -> None:
@@ -180,10 +192,18 @@ class DnsPool(RealServer):
     )
     max_removals: int = keyword(
         "max_removals",
-        Integer(0, 100),
+        Percent(0, 100),
         default=100,
         doc="Percentage by which answers may shrink the pool within ten minutes. Further servers stay while "
         "their checks pass.",
+    )
+    hold_time: float = keyword(
+        "hold_time",
+        Seconds(0.0, MAX_TTL),
+        default=0.0,
+        unit="s",
+        doc="Time for which a healthy server stays while the answers lack it; for name servers that give "
+        "only a part of their records.",
     )
 
     @property

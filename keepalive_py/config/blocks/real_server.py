@@ -192,6 +192,7 @@ class RealServer:
     unproven: bool = False  # a check with alpha cannot run on this host, so it never passes
     source: str = ""  # the pool that it comes from, such as "dns NAME"; only a running daemon sets it
     departure: Departure = Departure.NONE
+    awaits_dns: bool = False  # it comes from the saved pools, and DNS has not replied since the start
     where: Span | None = field(default=None, compare=False)
 
     @property

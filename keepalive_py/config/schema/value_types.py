@@ -59,7 +59,7 @@ Report = Callable[[str, str], None]  # code and summary of an error
 class Script:
     """A configured command. `argv` is executed, `command` is the text as written, for logs. `user` and
     `group` None: the default user of scripts. `link` is the configured path if `argv` has its target.
-    `then` are the further commands of a list."""
+    `then` are the further commands of a list. `environment` has the variables that only this run gets."""
 
     argv: tuple[str, ...]
     command: str
@@ -68,6 +68,7 @@ class Script:
     where: Span | None = field(default=None, compare=False)
     link: str = field(default="", compare=False)
     then: tuple[Script, ...] = ()
+    environment: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
 
 
 def only_word(line: LogicalLine, expected: str) -> str:

@@ -85,7 +85,7 @@ function weightOf(server) {
   return weight !== null && weight !== server.configured_weight ? `${now} (configured ${server.configured_weight})` : now;
 }
 
-const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, sorry server in use",
+const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, waiting for the quorum or DNS",
   standby: "up, on standby", closed: "closed, no access list", ejected: "ejected, clients fail",
   leaving: "leaving, has left its source" };
 

@@ -63,7 +63,7 @@ def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap
 
 def has_trap(event: events.Event) -> bool:
     return type(event) in QUORUM_STATES or (
-        isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False)
+        isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False) and not event.rs.is_leaving
     )
 
 

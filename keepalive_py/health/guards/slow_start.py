@@ -2,7 +2,8 @@
 
 Ten equal steps over `slow_start` seconds, from a tenth of the weight to all of it; fewer for a weight
 below 10. The quorum counts the full weight from the start. A server that comes back to an empty pool
-gets the full weight at once, since no other server can take the remaining load.
+gets the full weight at once, since no other server can take the remaining load. The members of a pool that
+come up with it start alike, or else the first would get most of the clients.
 """
 
 from __future__ import annotations
@@ -12,16 +13,26 @@ from typing import Final
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 
 STEPS: Final = 10
+MIN_BATCH_TIME: Final = 5.0  # seconds within which servers count as coming up together; or else one step
 
 
 def begin(service: ServiceState, server: ServerState, now: float) -> bool:
     """Begin the slow start of `server`, which joins the pool. Return False if it gets all its weight."""
-    alone = not any(
-        other.is_usable and other.rs.is_backup == server.rs.is_backup
+    if not service.vs.slow_start:
+        return False
+    full_until = server.starts_full_until
+    server.starts_full_until = None
+    peers = [
+        other
         for other in service.servers
-        if other is not server
-    )
-    if not service.vs.slow_start or alone:
+        if other is not server and other.rs.is_backup == server.rs.is_backup
+    ]
+    if not any(peer.is_usable for peer in peers):
+        for peer in peers:
+            if peer.rs.source and not peer.alive:
+                peer.starts_full_until = now + max(MIN_BATCH_TIME, service.vs.slow_start / STEPS)
+        return False
+    if full_until is not None and now <= full_until:
         return False
     server.ramp_since = now
     advance(service, server, now)

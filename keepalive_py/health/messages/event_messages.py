@@ -105,7 +105,7 @@ def _notifies(event: Event) -> bool:
 
 
 def _server_mail(event: ServerEvent, state: str, body: Line, router_id: str) -> MailText | None:
-    if body is None or not event.rs.smtp_alert:
+    if body is None or not event.rs.smtp_alert or event.rs.is_leaving:
         return None
     subject = f"[{router_id}] Realserver {_rs(event)} of virtual server {vs_name(event.vs)} - {state}"
     return MailText(subject, body)

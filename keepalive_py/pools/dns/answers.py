@@ -32,11 +32,13 @@ class Record(NamedTuple):
 
 class Answer(NamedTuple):
     """At least one record, and the shortest TTL in seconds. `unresolved` describes each target of SRV whose
-    addresses are unknown: such an answer does not prove that a server is gone."""
+    addresses are unknown: such an answer does not prove that a server is gone. `has_failed_lookups`: for one
+    of those targets, DNS has failed instead of denying it."""
 
     records: frozenset[Record]
     ttl: float
     unresolved: tuple[str, ...] = ()
+    has_failed_lookups: bool = False
 
 
 class Cause(enum.Enum):
@@ -50,6 +52,11 @@ class Cause(enum.Enum):
     EMPTY = "empty"
     TRUNCATED = "truncated"
     MALFORMED = "malformed"
+
+    @property
+    def is_denial(self) -> bool:
+        """Whether a name server has answered the question, and says that there are no records."""
+        return self in (Cause.NXDOMAIN, Cause.EMPTY)
 
 
 class LookupFailed(KeepaliveError):

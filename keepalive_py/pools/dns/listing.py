@@ -1,43 +1,80 @@
-"""The members that DNS has given one `dns_pool`. Pure."""
+"""The members that DNS has given one `dns_pool`. Pure.
+
+| the last reply | a member that it lacks leaves |
+|---|---|
+| lists other servers | when its checks have failed, or after `hold_time` as far as `max_removals` allows |
+| denies the name or a target of SRV, or has no usable server | when its checks have failed |
+| is a failure, such as a timeout | when its checks have failed, if an earlier reply has lacked it too |
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import RealServer, VirtualServer
 from keepalive_py.net import Endpoint
 from keepalive_py.pools.dns.answers import Answer
-from keepalive_py.pools.dns.selection import LeftOut, select_members
-from keepalive_py.pools.lapses import Health, Lapses, Limit, settle
-from keepalive_py.pools.members import Member, order_key, server_of
+from keepalive_py.pools.dns.removals import Removals, limit_removals
+from keepalive_py.pools.dns.returns import Returns
+from keepalive_py.pools.dns.selection import LeftOut, Selection, select_members
+from keepalive_py.pools.members import Member, destination_of, order_key, server_of
 
-__all__ = ["HealthOf", "Listing"]
+__all__ = ["Listing", "SavedListing"]
 
-REMOVAL_WINDOW: Final = 600.0  # seconds for which a removal counts for max_removals
+MAX_DNS_LAG: Final = 60.0  # seconds for which caches and registries may list a server that has ended
 
-HealthOf = Callable[[Collection[Endpoint]], Mapping[Endpoint, Health]]
+
+class SavedListing(NamedTuple):
+    """What a listing needs after a restart. `denied` names the members that DNS does not have any more."""
+
+    members: tuple[Member, ...] = ()
+    removals: Removals = Removals()
+    denied: tuple[str, ...] = ()
 
 
 class Listing:
-    """Keeps the last good answer of a pool as its members, and applies `max_removals` to the next one.
+    """Keeps the members of a pool from one reply of DNS to the next.
 
-    1. Without that limit, an answer that lacks healthy servers by mistake puts all clients on the rest.
-    2. The limit cannot mend the answer, so the servers that it keeps are a problem in the status.
-    3. Only this pool pays: a server that was meant to go gets clients until its checks fail.
-    4. A smaller answer is usually right, so the limit is off by default, and replacements never count.
-    """
+    A wrong name server also denies a name, so a denial alone removes no server. A failed health check alone
+    does not either, because the server may recover. Both together mean that it is gone, and that whatever
+    passes the check at its address later is another application. If both were wrong, the next answer that
+    lists the server brings it back."""
 
-    def __init__(self, pool: DnsPool, members: Iterable[Member] = (), lapses: Lapses | None = None) -> None:
+    def __init__(self, pool: DnsPool) -> None:
         self.pool = pool
-        self.lapses = lapses or Lapses()
+        self.members: dict[str, Member] = {}  # by the text of the endpoint
+        self.removals = Removals()
+        self.returns = Returns(pool.max_ttl)
         self.left_out: list[LeftOut] = []
-        # By the text of the endpoint. A reload may have narrowed the networks since they were listed.
-        self.members = {
-            str(member.endpoint): member for member in members if pool.allows(member.endpoint.address)
-        }
+        self.has_reply = False  # DNS has listed servers or denied the name
+        # If a denied server could stay for ever, a failure this long before its last listing counts too.
+        self.look_back = 0.0
+        self._selection = Selection([], [])
+        self._denied_since: dict[str, float] = {}
+        # Since when there is no complete answer. No working server leaves then, and `hold_time` stands still.
+        self._paused_at: float | None = None
         self._servers: dict[Member, RealServer] = {}
+
+    def snapshot(self) -> SavedListing:
+        return SavedListing(tuple(self.members.values()), self.removals, tuple(self._denied_since))
+
+    def restore(self, saved: SavedListing, now: float) -> None:
+        """Begin with saved members. Their `hold_time` starts anew at the first answer."""
+        # The networks may have been narrowed since they were listed.
+        allowed = [member for member in saved.members if self.pool.allows(member.endpoint.address)]
+        self.members = {str(member.endpoint): member for member in allowed}
+        self.removals = saved.removals
+        self._denied_since = {name: now for name in saved.denied if name in self.members}
+        self._paused_at = now
+
+    def succeed(self, former: Listing, now: float) -> None:
+        """Continue the listing of the previous configuration."""
+        self.restore(former.snapshot(), now if former._paused_at is None else former._paused_at)
+        self._denied_since = {name: former._denied_since[name] for name in self._denied_since}
+        if self.pool.hold_time == former.pool.hold_time:
+            self.returns = former.returns
 
     def servers(self) -> list[RealServer]:
         """Return the real servers in the order of all nodes. Unchanged ones are the same objects again."""
@@ -46,38 +83,86 @@ class Listing:
         self._servers = {member: known.get(member) or server_of(self.pool, member) for member in members}
         return list(self._servers.values())
 
-    def follow(self, vs: VirtualServer, answer: Answer, health_of: HealthOf, now: float) -> None:
-        """Take the members of an answer. One without any usable server changes nothing."""
-        selection = select_members(vs, self.pool, answer.records)
-        self.left_out = selection.left_out
-        listed = {str(member.endpoint): member for member in selection.members}
-        if not listed:
-            return
-        missing = [name for name in sorted(self.members) if name not in listed]
-        if not answer.unresolved:
-            missing = self._keep_beyond_limit(missing, listed, health_of, now)
-        self.members = {name: self.members[name] for name in missing} | listed
+    @property
+    def kept(self) -> list[str]:
+        """The members that stay because of `max_removals`."""
+        return [name for name in self.removals.lapses.kept if name in self._denied_since]
 
-    def _keep_beyond_limit(
-        self, missing: list[str], listed: Collection[str], health_of: HealthOf, now: float
-    ) -> list[str]:
-        """Return those of the missing servers that have to stay."""
-        if self.pool.max_removals == 100:
-            self.lapses = Lapses()
-            return []
-        joined = sum(name not in self.members for name in listed)
-        # Each new server replaces a missing one, or else makes up for an earlier removal.
-        unreplaced = missing[joined:]
-        forgiven = max(0, joined - len(missing))
-        kept = {name: since for name, since in self.lapses.kept.items() if name in unreplaced}
-        removed = dict(list(self.lapses.removed.items())[forgiven:])
-        endpoints = {name: self.members[name].endpoint for name in unreplaced}
-        health = health_of(list(endpoints.values()))
-        self.lapses, _leaving = settle(
-            Lapses(kept, removed),
-            {name: health[endpoint] for name, endpoint in endpoints.items()},
-            len(listed) + len(unreplaced),
-            Limit(self.pool.max_removals, REMOVAL_WINDOW),
-            now,
-        )
-        return list(self.lapses.kept)
+    @property
+    def is_moving(self) -> bool:
+        """Whether time or checks can change it, while DNS does not."""
+        return bool(self._denied_since or self.returns.frequent)
+
+    # ------------------------------------------------------------ replies; `review` has to follow
+
+    def take_answer(self, vs: VirtualServer, answer: Answer, now: float) -> None:
+        self.has_reply = True
+        self._selection = select_members(vs, self.pool, answer.records)
+        self.left_out = self._selection.left_out
+        listed = {str(member.endpoint): member for member in self._selection.members}
+        self._set_paused(now, is_paused=not listed or bool(answer.unresolved))
+        is_limited = self.pool.max_removals < 100 and not self.pool.hold_time
+        self.look_back = MAX_DNS_LAG if is_limited or self._paused_at is not None else 0.0
+        joined = [name for name in listed if name not in self.members]
+        self.returns.note_arrivals(joined, now)
+        if self.members:
+            self.removals = self.removals.with_changes(now, joined=len(joined))
+        else:
+            self.removals = Removals()
+        self.members.update(listed)
+        for name in listed:
+            self._denied_since.pop(name, None)
+        if not answer.has_failed_lookups:
+            self._deny([name for name in self.members if name not in listed], now)
+
+    def take_failure(self, now: float, *, is_denied: bool) -> None:
+        self._set_paused(now, is_paused=True)
+        if is_denied:
+            self.has_reply = True
+            self._selection = Selection([], [])
+            self.look_back = MAX_DNS_LAG
+            self._deny(self.members, now)
+
+    def _deny(self, names: Iterable[str], now: float) -> None:
+        for name in names:
+            self._denied_since.setdefault(name, now)
+
+    def _set_paused(self, now: float, *, is_paused: bool) -> None:
+        if self._paused_at is not None:
+            for name, since in self._denied_since.items():
+                self._denied_since[name] = now - (self._paused_at - since)
+        self._paused_at = now if is_paused else None
+
+    # ------------------------------------------------------------ departures
+
+    def review(self, failed: Collection[Endpoint], now: float) -> None:
+        """Let those of the denied members go that have `failed` or need not stay."""
+        dead = [
+            name for name in self._denied_since if destination_of(self.pool, self.members[name]) in failed
+        ]
+        self._remove(dead)
+        self.removals = self.removals.with_changes(now, failed=len(dead))
+        if self._paused_at is None:
+            self._release_working(now)
+        self.returns.update(now)
+        # Equal weights still mean something beside the other weight of a member that the answer lacks.
+        has_other_weights = any(self.members[name].weight is not None for name in self._denied_since)
+        for member in self._selection.equals:
+            self.members[str(member.endpoint)] = member if has_other_weights else member._replace(weight=None)
+
+    def _release_working(self, now: float) -> None:
+        since = self._denied_since
+        oldest_first = sorted(since, key=lambda name: (since[name], name))
+        expired = sum(now >= since[name] + self.pool.hold_time for name in since)
+        dropped = oldest_first[: max(expired, len(self.members) - self.pool.max_servers)]
+        staying = len(self.members) - len(dropped)
+        self.removals = limit_removals(self.removals, self.pool, dropped, staying, now)
+        leaving = [name for name in dropped if name not in self.removals.lapses.kept]
+        for name in leaving:
+            self.returns.note_departure(name, since[name])
+        self._remove(leaving)
+
+    def _remove(self, names: Iterable[str]) -> None:
+        for name in names:
+            del self.members[name]
+            del self._denied_since[name]

@@ -28,8 +28,6 @@ dns.rdata.load_all_types(disable_dynamic_load=False)  # type: ignore[no-untyped-
 
 ADDRESS_TYPES: Final = {Family.INET: RdataType.A, Family.INET6: RdataType.AAAA}
 ERROR_CODES: Final = {dns.rcode.NXDOMAIN: Cause.NXDOMAIN, dns.rcode.REFUSED: Cause.REFUSED}
-# With these a name server has answered the question, so no other one is asked.
-FINAL_CAUSES: Final = (Cause.NXDOMAIN, Cause.EMPTY)
 MAX_PARALLEL_TARGETS: Final = 4  # questions for the addresses of one pool's SRV targets
 MAX_QUERIES: Final = 20000  # that are remembered; the targets of SRV come and go
 
@@ -152,10 +150,11 @@ class DnsResolver:
             server.close_idle()
 
     async def _add_targets(self, answer: Answer, services: Sequence[_Service], question: Question) -> Answer:
-        """Ask for the addresses that the reply to SRV has not brought along."""
+        """Ask for the addresses that the reply to SRV has not brought along. Raises LookupFailed."""
         records = set(answer.records)
         ttls = [answer.ttl]
         unresolved = []
+        failures = []
         waiting = list(services)
 
         async def work() -> None:
@@ -167,6 +166,8 @@ class DnsResolver:
                 except LookupFailed as failure:
                     if failure.cause is not Cause.EMPTY:  # or else it is a server of the other family
                         unresolved.append(f"{target}: {failure}")
+                    if not failure.cause.is_denial:
+                        failures.append(LookupFailed(failure.cause, f"{target}: {failure.detail}"))
                     if failure.cause is Cause.TIMEOUT:
                         waiting.clear()  # each further one could take as long
                 else:
@@ -174,7 +175,9 @@ class DnsResolver:
                     ttls.append(ttl)
 
         await asyncio.gather(*(work() for _ in range(MAX_PARALLEL_TARGETS)))
-        return Answer(frozenset(records), min(ttls), tuple(sorted(unresolved)))
+        if failures and not records:
+            raise min(failures, key=str)
+        return Answer(frozenset(records), min(ttls), tuple(sorted(unresolved)), bool(failures))
 
     async def _ask(self, question: Question) -> tuple[_Reply, int]:
         query = self._query_for(question)
@@ -186,7 +189,7 @@ class DnsResolver:
             try:
                 result = await query.send_to(self._servers[endpoint])
             except LookupFailed as failure:
-                if failure.cause in FINAL_CAUSES:
+                if failure.cause.is_denial:  # which is an answer, so no other name server is asked
                     query.answered_by = None  # next time the first name server has its turn again
                     raise
                 failures.append(failure)

@@ -22,8 +22,12 @@ class LeftOut(NamedTuple):
 
 
 class Selection(NamedTuple):
+    """`equals` are the members whose priority has only one weight. Name servers invent such weights: Consul
+    gives 1, and CoreDNS 100 divided by the number of pods."""
+
     members: list[Member]
     left_out: list[LeftOut]
+    equals: tuple[Member, ...] = ()
 
 
 def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) -> Selection:
@@ -41,7 +45,8 @@ def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) 
             left_out[endpoint] = LeftOut(endpoint, reason)
         else:
             accepted[endpoint] = record
-    return Selection(_members(accepted), list(left_out.values()))
+    members = _members(accepted)
+    return Selection(members, list(left_out.values()), _equals(members, accepted))
 
 
 def _preference(record: Record) -> tuple[int, str, int]:
@@ -62,6 +67,14 @@ def _objection(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -> str:
     if pool.has_srv_records and pool.endpoint.port and not can_have(pool, endpoint):
         return f"{pool.forwarding.value} cannot change the port"
     return ""
+
+
+def _equals(members: list[Member], records: dict[Endpoint, Record]) -> tuple[Member, ...]:
+    weights: dict[int, set[int]] = {}
+    for record in records.values():
+        weights.setdefault(record.priority, set()).add(record.weight)
+    weighted = (member for member in members if member.weight is not None)
+    return tuple(member for member in weighted if len(weights[records[member.endpoint].priority]) == 1)
 
 
 def _members(records: dict[Endpoint, Record]) -> list[Member]:

@@ -4,99 +4,25 @@ import re
 from pathlib import Path
 
 import pytest
+import yaml
+from lab.played_pool import (
+    NAME,
+    SERVICE,
+    addresses,
+    config,
+    problems,
+    publish,
+    rows,
+    set_connections,
+    weights,
+)
 
-from keepalive_py.daemon.status.snapshot import SnapshotContext, virtual_server
 from keepalive_py.dataplane.interface import Counters
-from keepalive_py.health.verdict import Failed, Reason
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.pools.dns.answers import Cause
-from keepalive_py.probing.subscriptions import Probes
 from keepalive_py.testing import Options, Srv
 
-NAME = "shop.service.consul"
-SERVICE = "TCP 192.0.2.10:80"
 GUIDE = Path(__file__).parents[3] / "docs/discovery.md"
-
-
-def config(service="", pool="", head=f"{NAME} 8080", scheduler="wrr", method="NAT"):
-    return f"""
-virtual_server 192.0.2.10 80 {{
-    protocol TCP
-    lb_kind {method}
-    lb_algo {scheduler}
-    delay_loop 2
-    {service}
-    dns_pool {head} {{
-        allowed_network 10.3.0.0/16
-        min_ttl 1
-        {pool}
-        TCP_CHECK {{
-            retry 0
-        }}
-    }}
-}}
-"""
-
-
-def addresses(*numbers):
-    return [f"10.3.0.{number}" for number in numbers]
-
-
-async def weights(lb):
-    """Return the weights in the table by the last number of the address."""
-    servers = (await lb.table())[SERVICE]
-    return {int(re.search(r"(\d+):", name)[1]): weight for name, weight in servers.items()}
-
-
-def problems(lb):
-    return {each.kind: each for each in lb.runtime.components.problems()}
-
-
-def rows(lb):
-    context = SnapshotContext(lb.balancer, lb.runtime.components, 0.0)
-    servers = virtual_server(lb.balancer.services[0], context)["real_servers"]
-    return {int(row["address"].rpartition(".")[2]): row for row in servers}
-
-
-def set_connections(lb, number, count):
-    (key,) = lb.dataplane.table()
-    endpoint = Endpoint(parse_address(f"10.3.0.{number}"), 8080)
-    lb.dataplane.set_counters(key, Counters(active_connections=count), endpoint)
-
-
-async def publish(lb, *numbers, seconds=1.6):
-    lb.set_dns(NAME, *addresses(*numbers))
-    await lb.advance(seconds)
-
-
-@pytest.fixture
-async def start(mock_daemon, tmp_path):
-    async def start_with(text, *numbers, is_saved=True):
-        state = str(tmp_path / "state") if is_saved else None
-        lb = await mock_daemon(text, options=Options(state_directory=state, keep_table=not is_saved))
-        if numbers:
-            await publish(lb, *numbers)
-        return lb
-
-    return start_with
-
-
-@pytest.fixture
-def failing(monkeypatch):
-    """The last numbers of the servers whose checks fail, also of those that have not joined yet."""
-    numbers = set()
-    create = Probes.__init__
-
-    def create_with_failures(self, engine, registry, on_verdict):
-        def report(checker, verdict, started, ended):
-            if checker.config.target.address.packed[-1] in numbers:
-                verdict = Failed(Reason.REFUSED, "by the test")
-            return on_verdict(checker, verdict, started, ended)
-
-        create(self, engine, registry, report)
-
-    monkeypatch.setattr(Probes, "__init__", create_with_failures)
-    return numbers
 
 
 # ------------------------------------------------------------ joining and leaving
@@ -189,7 +115,7 @@ async def test_an_address_that_is_used_again_does_not_keep_the_verdict_of_its_la
     await publish(lb, 2)
     failing.add(1)
     await publish(lb, 1, 2)
-    assert await weights(lb) == {2: 1}
+    assert await weights(lb) == {1: 0, 2: 1}
     failing.clear()
     await lb.advance(2)
     assert await weights(lb) == {1: 1, 2: 1}
@@ -208,10 +134,10 @@ async def test_a_new_server_that_stays_down_is_soon_checked_only_at_its_interval
     assert times[-1] - times[-2] == pytest.approx(60, abs=1)
 
 
-async def test_a_server_that_is_down_leaves_at_once(failing, start):
+async def test_a_server_that_is_down_and_drained_leaves_at_once(failing, start):
     lb = await start(config(), 1, 2)
     failing.add(1)
-    await lb.advance(3)
+    await lb.advance(6)
     await publish(lb, 2)
     assert list(rows(lb)) == [2]
 
@@ -291,7 +217,7 @@ async def test_a_failure_changes_nothing_while_running_or_at_a_reload_or_start(s
 
 async def test_checks_go_on_while_dns_fails(failing, start):
     lb = await start(config(), 1, 2)
-    lb.fail_dns(NAME, "NXDOMAIN")
+    lb.fail_dns(NAME, "SERVFAIL")
     failing.add(1)
     await lb.advance(60)
     assert await weights(lb) == {2: 1}
@@ -376,10 +302,12 @@ async def test_srv_gives_ports_weights_and_backups(failing, start):
         Srv("10.3.0.2", 82, 10, 0),
         Srv("10.3.0.3", 83, 20),
         Srv("10.3.0.4", 84, 30, 9),
+        Srv("10.3.0.5", 85, 30, 2),
     ]
     lb.set_dns(NAME, *records)
     await lb.advance(2)
-    await lb.expect_service(SERVICE, {"10.3.0.1:81": 5, "10.3.0.2:82": 0, "10.3.0.3:83": 0, "10.3.0.4:84": 0})
+    idle = {f"10.3.0.{number}:8{number}": 0 for number in (2, 3, 4, 5)}
+    await lb.expect_service(SERVICE, {"10.3.0.1:81": 5, **idle})
     assert [str(each.config.target) for each in lb.checks("10.3.0.3:83")] == ["10.3.0.3:83"]
     failing.add(1)
     await lb.advance(3)
@@ -503,7 +431,7 @@ async def test_real_checks_reach_the_backends_of_members(live_daemon, virtual_cl
     lb = await live_daemon(config(), clock=virtual_clock)
     await publish(lb, 1, 2)
     await lb.backend("10.3.0.1:8080").refuse()
-    await lb.advance(3)
+    await lb.advance(6)
     assert await weights(lb) == {2: 1}
 
 
@@ -514,6 +442,17 @@ async def test_the_test_of_the_guide_passes(mock_daemon, tmp_path, monkeypatch):
     names = {}
     exec(re.search(r"(?s)```python\n(.*?)```", text)[1], names)  # noqa: S102
     await names["test_a_pod_is_replaced_and_dns_fails"](mock_daemon)
+
+
+def test_the_example_for_kubernetes_fits_the_grace_period_of_its_pods():
+    cache_of_coredns = usual_grace = 30
+    until_known = int(re.search(r"max_ttl (\d+)", GUIDE.read_text())[1]) + cache_of_coredns + 2
+    _, deployment = yaml.safe_load_all((GUIDE.parents[1] / "examples/kubernetes/shop.yaml").read_text())
+    pod = deployment["spec"]["template"]["spec"]
+    hook = int(pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][1])
+    assert min(hook, deployment["spec"]["minReadySeconds"]) >= until_known
+    assert pod["terminationGracePeriodSeconds"] >= hook + usual_grace
+    assert f"terminationGracePeriodSeconds: {pod['terminationGracePeriodSeconds']}" in GUIDE.read_text()
 
 
 @pytest.mark.parametrize("has_answer", [True, False])

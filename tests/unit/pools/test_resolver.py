@@ -167,6 +167,22 @@ async def test_a_target_without_an_address_is_named_as_plain_text(resolver, serv
     assert answer.unresolved[0].startswith(r"new\010line\027.consul: NXDOMAIN")
 
 
+async def test_a_target_that_cannot_be_looked_up_is_not_denied(resolver, server):
+    def fail_for(*targets):
+        def change(reply):
+            return reply[:3] + b"\x02" + reply[4:] if server.questions[-1] in targets else reply
+
+        server.change_reply = change
+
+    server.has_additionals = False
+    server.zone = [f"{NAME}. 30 SRV 1 1 80 {name}.consul." for name in "ab"] + ["a.consul. 30 A 10.3.0.1"]
+    assert not (await resolver.look_up(question(server, is_srv=True))).has_failed_lookups
+    fail_for("b.consul")
+    assert (await resolver.look_up(question(server, is_srv=True))).has_failed_lookups
+    fail_for("a.consul")
+    assert await cause_of(resolver, question(server, is_srv=True)) is Cause.SERVFAIL
+
+
 async def test_the_root_as_target_means_that_there_is_no_server(resolver, server):
     server.zone = [f"{NAME}. 30 SRV 0 0 0 ."]
     assert await cause_of(resolver, question(server, is_srv=True)) is Cause.EMPTY

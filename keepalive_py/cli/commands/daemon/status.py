@@ -207,6 +207,7 @@ def problems(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
         yield from truncate([server_problem(row, paint) for row in rows], "servers")
     if servers["alive"] < servers["total"]:
         rows = client.get("/v1/servers", state="down")["servers"]
+        rows = [row for row in rows if row.get("state") != "leaving"]
         yield from truncate([server_problem(row, paint) for row in rows], "servers --state down")
 
 
