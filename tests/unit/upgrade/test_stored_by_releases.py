@@ -11,7 +11,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from releases import CLUSTER_RELEASES, HERE, RELEASES
+from releases import CLUSTER_RELEASES, HERE, RELEASES, saved_pools
 from releases.declared import PACKAGE
 from releases.observed import YEAR
 
@@ -32,6 +32,7 @@ from keepalive_py.dataplane.service_ownership import owned_before
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import address_ownership
 from keepalive_py.node.drains import Drains
+from keepalive_py.pools.saved import read_rosters
 from keepalive_py.sessions.replication.members import ClusterMembers
 from keepalive_py.system import upgrade
 from keepalive_py.system.saved_pools import read_registered, write_pools
@@ -74,6 +75,14 @@ def generations(state):
 def host(state):
     record = loaded(HostRecord(state.path), SimpleNamespace(places={}))
     return record.originals.get("ipv4/conf/left/arp_ignore"), set(record.claims.links)
+
+
+def pools(state):
+    return [
+        (len(listing.members), listing.denied, list(listing.removals.lapses.removed), len(roster.leavers))
+        for roster in read_rosters(state).values()
+        for listing in roster.listings.values()
+    ]
 
 
 DRAIN = ("disk", YEAR)
@@ -122,6 +131,7 @@ READERS = {
         ["configuration", "maintenance", "overrides/127.0.0.12"],
     ),
     "daemon.json": (owner_of, Owner("/run/node/control.sock", "/run/node/state")),
+    "pools.json": (pools, [(4, ("10.3.0.2:82",), ["10.3.0.1:81"], 1)]),
     "registered.json": (read_registered, {"pool": [{"address": "10.2.0.60", "port": 80, "weight": 4}]}),
     "replication_members.json": (lambda state: loaded(ClusterMembers(state)).addresses, ("10.2.0.1",)),
 }
@@ -181,6 +191,20 @@ def test_the_last_good_configuration_starts(state, tmp_path):
         Options(config_file=str(tmp_path / "gone"), last_good=True, state_directory=state.path)
     )
     assert (ready.generation, ready.config.virtual_servers[0].real_servers[0].weight) == (3, 5)
+
+
+@pytest.mark.parametrize("release", [release for release, name in FILES if name == "pools.json"])
+async def test_a_saved_pool_serves_without_dns_and_keeps_its_limit(release, mock_daemon, tmp_path):
+    text = (HERE / release / "state/pools.json").read_text()
+    text = re.sub(r"\d{10}\.\d+", str(time.time()), text)  # or else its drain would be over
+    StateDirectory(str(tmp_path)).write("pools.json", text.encode())
+    lb = await mock_daemon(saved_pools.CONFIG, options=Options(state_directory=str(tmp_path)))
+    lb.fail_dns(saved_pools.NAME)
+    await lb.advance(5)
+    assert await lb.table() == {"TCP 192.0.2.10:80": saved_pools.TABLE}
+    lb.set_dns(saved_pools.NAME, *saved_pools.RECORDS[2:])
+    await lb.advance(5)
+    assert await lb.table() == {"TCP 192.0.2.10:80": saved_pools.TABLE}
 
 
 async def test_the_status_names_an_unreadable_file(mock_daemon, tmp_path):
