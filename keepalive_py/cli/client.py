@@ -156,6 +156,7 @@ def checks_only_socket() -> str:
 class UseChecksOnly(argparse.Action):
     def __call__(self, parser: object, namespace: argparse.Namespace, *_: object, **__: object) -> None:
         namespace.control = checks_only_socket()
+        namespace.checks_only = True
 
 
 def control_argument(parser: argparse.ArgumentParser, default: str = argparse.SUPPRESS) -> None:

@@ -83,6 +83,18 @@ LINUX_COMMANDS = {name for names in TASKS.values() for name in names} - {
     "ecmp",
     "completion",
 }
+# They read or change the kernel or the installed daemon, whichever control socket is named.
+HOST_COMMANDS = (
+    "announcer",
+    "clean-up",
+    "doctor",
+    "lab",
+    "local-addresses",
+    "sessions",
+    "table",
+    "takeover",
+    "toa",
+)
 FALLBACK_ENCODING_ERRORS = "keepalive-ctl"  # name of `encode_fallback` among the codecs
 EXIT_FAILED, EXIT_NOT_ANSWERED, EXIT_INTERNAL = 1, 2, 70
 GROUPS = {
@@ -155,6 +167,8 @@ def run(words: Sequence[str]) -> int:
         raise KeepaliveError(needs_linux(f"`{words[0]}`"))
     refuse_socket_option(parser, words)
     arguments = parser.parse_args(words)
+    if arguments.checks_only and arguments.first_word in HOST_COMMANDS:
+        parser.error(f"`{arguments.first_word}` works on this host itself, so it does not take --checks-only")
     return int(arguments.run(arguments))
 
 
@@ -246,7 +260,7 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
     parser.add_argument(
         "--checks-only", action=UseChecksOnly, nargs=0, help="ask your `keepalive-py --checks-only`"
     )
-    top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    top = parser.add_subparsers(title="commands", dest="first_word", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
     for command in commands(word):
         group, _, word = command.name.rpartition(" ")

@@ -84,6 +84,13 @@ def test_a_directory_that_others_can_write_to_is_refused(home, capsys):
     assert "not a private directory" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("words", ["clean-up --state-directory missing", "doctor -f missing", "sessions"])
+def test_commands_for_the_host_refuse_the_option(home, capsys, words):
+    with pytest.raises(SystemExit, match="2"):
+        ctl.main(["--checks-only", *words.split()])
+    assert "does not take --checks-only" in capsys.readouterr().err
+
+
 async def test_an_address_with_the_table_in_memory_is_critical_while_it_is_held(mock_daemon):
     def severities():
         problems = lb.runtime.components.problems()
