@@ -22,7 +22,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
-from keepalive_py.system import disk, forked, identity, log, log_setup, process, upgrade
+from keepalive_py.system import disk, forked, identity, late_imports, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
 from keepalive_py.system.conditions import Condition, unwritten
@@ -265,6 +265,7 @@ def run_daemon(
     reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
     process.allow_core_files(options, log.event)
     process.raise_descriptor_limit(log.event)
+    late_imports.make_cache_directories()
     own = process.OwnProcess(options, log.event)
     own.apply(ready.settings)
     if ready.config is not None and ready.config.vrrp_instances:

@@ -20,7 +20,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import entropy
 from keepalive_py.system.switch_interval import short_switch_interval
 
-__all__ = ["ProgramReplaced", "guard", "load", "obstacle"]
+__all__ = ["ProgramReplaced", "guard", "load", "make_cache_directories", "obstacle"]
 
 PACKAGE: Final = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 PREFIX: Final = "keepalive_py."
@@ -73,6 +73,16 @@ def _size_of(path: str) -> int | None:
         return os.stat(path).st_size
     except (FileNotFoundError, NotADirectoryError):
         return None
+
+
+def make_cache_directories(package: str = PACKAGE) -> None:
+    """Create the directories for compiled modules. Under keepalived's umask of 0177, an import would create
+    them so that nobody but root can enter or empty them."""
+    if sys.dont_write_bytecode or sys.pycache_prefix:
+        return
+    for directory in {os.path.dirname(path) for path in _source_files(package)}:
+        with contextlib.suppress(OSError):
+            os.mkdir(f"{directory}/__pycache__")
 
 
 def guard() -> None:

@@ -157,7 +157,12 @@ def test_the_file_has_every_block_and_every_keyword_that_can_name_something():
     assert missing == LEFT_OUT.keys(), "add them to tests/lab/everything.conf"
 
 
-@pytest.mark.parametrize("fixture", [name for name in everything.FIXTURES if name != "live_daemon"])
+RUNS_SCRIPT_AS_ROOT = pytest.mark.needs("CAP_SETUID", "CAP_SETGID")
+
+
+@pytest.mark.parametrize(
+    "fixture", ["mock_daemon", "mock_pair", pytest.param("live_daemon on a clock", marks=RUNS_SCRIPT_AS_ROOT)]
+)
 async def test_the_whole_file_runs_and_is_recorded(
     fixture, mock_daemon, live_daemon, mock_pair, virtual_clock, outside, tmp_path
 ):
