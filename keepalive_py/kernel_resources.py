@@ -110,7 +110,7 @@ class Hooks:
     RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
     LOG_ENDS = _at(PREROUTING, -170, FILTER, CONNECTION_LOG_TABLE, "reports the end of a connection")
-    LIMITS_EARLY = _at(PREROUTING, -161, FILTER, LIMITS_TABLE, "asks for cookies, notes stray ends")
+    LIMITS_EARLY = _at(PREROUTING, -161, FILTER, LIMITS_TABLE, "drops SYNs at a limit, notes stray ends")
     PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")
     SERVER_ENDS = _at(PREROUTING, -151, FILTER, REPLICATION_TABLE, "reports that a server ends a connection")
     UNKNOWN_HELD = _at(PREROUTING, -150, FILTER, REPLICATION_TABLE, "holds packets of unknown connections")

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import select
+import signal
 import socket
 import struct
 import threading
@@ -12,6 +13,7 @@ from ipaddress import ip_address
 import pytest
 
 from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits.table import NUMBER
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE, PREROUTING, Hook
@@ -200,6 +202,30 @@ def test_a_few_closes_let_no_crowd_pass(chain):
         eventually(lambda: len(answered(crowd, "TCP")) >= 40, within=PATIENCE, what="the crowd")
         time.sleep(SILENCE)
         assert len(answered(crowd, "TCP")) <= 40 + 3 * len(leaving)
+
+
+def test_clients_that_have_passed_without_a_place_get_the_free_ones(chain):
+    chain.run(service(4, 80, "max_connections 4"))
+    placed = knock(chain, 4, 4)
+    chain.daemon.send(signal.SIGSTOP)  # it would find the service crowded
+    try:
+        with contextlib.closing(NamedTable(LIMITS_TABLE, str(chain.node.path))) as table:
+            (number,) = [int(name.split("_")[1]) for name in table.listing().sets if name.startswith("open")]
+            churn = [(NUMBER.pack(number), b"", 60_000)]
+            table.transact(list(table.codec.add_expiring(rules.CHURNING[-1], churn, 60)))
+            unplaced = knock(chain, 4, 4)
+            table.transact([table.codec.flush(rules.CHURNING[-1])])
+            for connection in placed[1:]:
+                reset(connection)
+            table.transact([table.codec.flush(rules.LATELY_FULL)])
+            table.transact(list(table.codec.add_expiring(rules.LATELY_FULL, churn, 60)))
+    finally:
+        chain.daemon.send(signal.SIGCONT)
+
+    wait_settled(chain.node, 4)
+
+    fill(chain, 0)
+    assert all(map(ask, unplaced))
 
 
 def test_half_open_connections_lose_their_places_and_established_ones_do_not(chain):

@@ -5,10 +5,10 @@ It needs root, because a new kernel refuses the proxy's rules in a user namespac
 
 import contextlib
 
-from keepalive_py.dataplane.limits.rules import COUNTERS
+from keepalive_py.dataplane.limits.rules import COUNTERS, CROWDED
 from keepalive_py.lab.waiting import eventually
 from lab.access_cases import DENY, attempt, group
-from lab.chain import VIP, ask, service
+from lab.chain import CLIENT, VIP, ask, service
 from lab.limit_cases import PATIENCE, SILENCE, dropped, has_service_in, send_syns
 
 
@@ -54,3 +54,21 @@ def test_unproven_syns_do_not_displace_clients(chain):
             client.settimeout(PATIENCE if served < 5 else SILENCE)
             served += bool(ask(client))
     assert served == 5
+
+
+def test_clients_beyond_the_limit_get_in_when_the_peak_is_over(chain):
+    """With a cookie they would have no second attempt."""
+    chain.run(service(4, 80, "name proxied", "syn_proxy", "max_connections 4"))
+    peak = [chain.connect() for _ in range(4)]
+    assert all(map(ask, peak))
+    waiting = [attempt(chain, CLIENT[4], VIP[4], 80)]
+    eventually(lambda: has_service_in(chain.node, CROWDED), within=PATIENCE, what="the count")
+    waiting += [attempt(chain, CLIENT[4], VIP[4], 80) for _ in range(2)]
+    eventually(lambda: dropped(chain, "proxied", "max_connections") >= 3, within=PATIENCE, what="the drops")
+
+    for connection in peak:
+        connection.close()
+
+    for connection in waiting:
+        connection.settimeout(PATIENCE)
+        assert ask(connection)

@@ -8,5 +8,7 @@
 | `table` | writes the table, and enters the connections that are open already |
 | `audit` | corrects it by the kernel's connections |
 | `crowding` | counts the clients of a service whose set is full |
+| `unplaced` | reads the clients that have passed without a place |
+| `thresholds` | reports the servers that are at their `uthreshold` |
 | `component` | keeps it as a part of the daemon, and reports the drops |
 """

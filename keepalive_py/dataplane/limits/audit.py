@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.limits import rules
@@ -13,6 +14,7 @@ from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.crowding import Crowding
 from keepalive_py.dataplane.limits.services import LimitedService
 from keepalive_py.dataplane.limits.table import LimitTable
+from keepalive_py.dataplane.limits.unplaced import Unplaced
 from keepalive_py.dataplane.table_keeper import KeptTable
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
@@ -20,16 +22,25 @@ from keepalive_py.system.pacing import FOLLOW_UP, ROUTINE, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 MISLEADING_SHARE: Final = 0.1  # of `max_connections`; so many stale places make a calm service look crowded
+RESERVATION_LEASE: Final = 2  # s after which a reservation ends, if the daemon has not ended it
 
 
-class Findings(NamedTuple):
-    stale: dict[str, set[bytes]]  # by set: the places without a connection
-    cost: float  # s of processor time
+class Finding(NamedTuple):
+    """What an audit has found for one family of a service."""
+
+    service: LimitedService
+    open_set: str
+    unplaced_set: str
+    stale_places: set[bytes]  # whose connections the kernel no longer has
+    stale_unplaced: set[bytes]
+    unplaced: set[bytes]  # whose connections it has
+    is_above_limit: bool
 
 
 class Auditor:
     """Audits a service when a client has found no place: it frees the places whose connections the kernel no
-    longer has.
+    longer has. If the kernel has more clients than the limit, new ones wait for one sweep, and those without
+    a place get the free ones. Otherwise the excess would stay for as long as its connections last.
 
     A dropped client repeats its SYN, and then gets in. One that has come through the SYN proxy has no second
     attempt, so those services are also audited as a routine."""
@@ -53,13 +64,13 @@ class Auditor:
         is_routine = now >= self._routine_due
         if now < self._urgent_due or not (suspects or is_routine):
             return
-        owners = {}
-        for service in connections.services:
-            is_due = service.number in suspects or (is_routine and service.is_proxied)
-            if is_due and service.vs.max_connections:
-                for family in service.families:
-                    owners[rules.open_set(service, family, connections.idle)] = service
-        cost = await self._audit(connections, owners) if owners else 0.0
+        services = [
+            service
+            for service in connections.services
+            if service.vs.max_connections
+            and (service.number in suspects or (is_routine and service.is_proxied))
+        ]
+        cost = await self._audit(connections, services) if services else 0.0
         self._suspects -= suspects
         now = time.monotonic()
         if suspects:
@@ -67,30 +78,71 @@ class Auditor:
         if is_routine:
             self._routine_due = now + self._routine_pace.after(cost)
 
-    async def _audit(self, connections: OpenConnections, owners: Mapping[str, LimitedService]) -> float:
+    async def _audit(self, connections: OpenConnections, services: Sequence[LimitedService]) -> float:
         """Return the processor time that it took."""
         with short_switch_interval():
-            findings = await asyncio.to_thread(_examine, connections, owners)
-
-        def free(table: NamedTable) -> dict[str, int]:
-            assert isinstance(table, LimitTable)
-            return table.free(findings.stale)
-
-        for name, freed in (await self._table.use(free)).items():
-            if freed >= MISLEADING_SHARE * owners[name].vs.max_connections:
-                self._crowding.forget(owners[name].number)
-        return findings.cost
+            findings, cost = await asyncio.to_thread(_examine, connections, services)
+        for number in await self._table.use(partial(_free_stale, findings)):
+            self._crowding.forget(number)
+        if above := [finding for finding in findings if finding.is_above_limit]:
+            await self._table.use(partial(_reserve, above))
+            await asyncio.sleep(rules.unswept_time(max(each.service.vs.max_connections for each in above)))
+            await self._table.use(partial(_give_places, above, connections.idle))
+        return cost
 
 
-def _examine(connections: OpenConnections, owners: Mapping[str, LimitedService]) -> Findings:
+def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> tuple[list[Finding], float]:
     """The places are read first, so that a connection which begins meanwhile keeps its own. This has a socket
     of its own, because the repair of the table must not wait for it."""
     began = time.thread_time()
-    places = _read_places(owners, connections.namespace)
-    stale = {name: places[name] - keys for name, keys in connections.unfinished(owners).items()}
-    return Findings(stale, time.thread_time() - began)
+    owners = {}
+    unplaced_sets = {}
+    for service in services:
+        for family in service.families:
+            name = rules.open_set(service, family, connections.idle)
+            owners[name] = service
+            unplaced_sets[name] = rules.unplaced_set(family)
+    with contextlib.closing(NamedTable(LIMITS_TABLE, connections.namespace)) as table:
+        places = {name: table.keys(name) for name in owners}
+        all_unplaced = Unplaced(table)
+    findings = []
+    for name, in_kernel in connections.unfinished(owners).items():
+        unplaced = all_unplaced.beside(places[name])
+        clients = (places[name] | unplaced) & in_kernel
+        finding = Finding(
+            service=owners[name],
+            open_set=name,
+            unplaced_set=unplaced_sets[name],
+            stale_places=places[name] - in_kernel,
+            stale_unplaced=unplaced - in_kernel,
+            unplaced=unplaced & in_kernel,
+            is_above_limit=len(clients) > owners[name].vs.max_connections,
+        )
+        findings.append(finding)
+    return findings, time.thread_time() - began
 
 
-def _read_places(names: Collection[str], namespace: str | None) -> dict[str, set[bytes]]:
-    with contextlib.closing(NamedTable(LIMITS_TABLE, namespace)) as table:
-        return {name: table.keys(name) for name in names}
+def _free_stale(findings: Sequence[Finding], table: NamedTable) -> list[int]:
+    """Return the numbers of the services that had a misleading count."""
+    assert isinstance(table, LimitTable)
+    table.repair()
+    numbers = []
+    for finding in findings:
+        freed = table.free(finding.open_set, finding.stale_places)
+        freed += table.free(finding.unplaced_set, finding.stale_unplaced)
+        if freed >= MISLEADING_SHARE * finding.service.vs.max_connections:
+            numbers.append(finding.service.number)
+    return numbers
+
+
+def _reserve(findings: Sequence[Finding], table: NamedTable) -> None:
+    assert isinstance(table, LimitTable)
+    table.lease(rules.RESERVED, [finding.service.number for finding in findings], RESERVATION_LEASE)
+
+
+def _give_places(findings: Sequence[Finding], idle: rules.IdleTimes, table: NamedTable) -> None:
+    assert isinstance(table, LimitTable)
+    for finding in findings:
+        size = finding.service.vs.max_connections
+        table.give_places(finding.open_set, finding.unplaced_set, finding.unplaced, size=size, idle=idle.tcp)
+    _reserve([], table)

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.table import LimitTable
+from keepalive_py.dataplane.limits.unplaced import Unplaced
 from keepalive_py.dataplane.table_keeper import KeptTable
 from keepalive_py.kernel.nft_table import NamedTable
-from keepalive_py.net import Family, Protocol
+from keepalive_py.net import Protocol
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 CROWDED_SHARE: Final = 0.9  # of `max_connections`
 CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
+CROWDED_LEASE: Final = 20  # s after which a service is no longer crowded if the daemon has ended
 CALM_SHARE: Final = 0.8
 CALM_COUNTS: Final = 4  # in a row below CALM_SHARE end that earlier; fewer may all meet the low of a swing
 
@@ -70,7 +71,7 @@ class CrowdCounter:
 
         def write(table: NamedTable) -> None:
             assert isinstance(table, LimitTable)
-            table.set_crowded(crowded)
+            table.lease(rules.CROWDED, crowded, CROWDED_LEASE)
 
         await self._table.use(write)
         self._crowded = crowded
@@ -80,18 +81,12 @@ class CrowdCounter:
 def _read_shares(
     table: NamedTable, connections: OpenConnections, numbers: Collection[int]
 ) -> dict[int, float]:
-    """Return how much of its limit each service uses. A client without a place belongs to the service whose
-    places have the same destination, which also holds for a service by mark."""
-    unplaced: dict[bytes, set[bytes]] = defaultdict(set)
-    for family in (Family.INET, Family.INET6):
-        for key in table.keys(rules.unplaced_set(family)):
-            unplaced[_destination(key)].add(key)
+    """Return how much of its limit each service uses."""
+    unplaced = Unplaced(table)
 
     def count_clients(set_name: str) -> int:
-        clients = table.keys(set_name)
-        for destination in {_destination(key) for key in clients}:
-            clients |= unplaced[destination]
-        return len(clients)
+        places = table.keys(set_name)
+        return len(places | unplaced.beside(places))
 
     shares = {}
     for service in connections.services:
@@ -99,7 +94,3 @@ def _read_shares(
             names = [rules.open_set(service, family, connections.idle) for family in service.families]
             shares[service.number] = max(map(count_clients, names)) / service.vs.max_connections
     return shares
-
-
-def _destination(key: bytes) -> bytes:
-    return key[len(key) // 2 :]

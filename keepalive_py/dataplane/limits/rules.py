@@ -7,15 +7,24 @@
 `max_connections` is the size of a set with an element for each open connection. `ct count` would walk a list
 of them for each new one. A SYN gets its element for HALF_OPEN_TIME, and the end of the handshake prolongs it.
 
-A full set does not prove a full service. The place of a closed connection stays taken until the kernel's next
-sweep. So while many close, the service is `churning`, and clients pass without a place. No rule subtracts,
-so the closes run through a row of growing token buckets. Each bucket that overflows lets as many clients pass
-as the next one can hide closes. Those clients are `unplaced`. None passes while the daemon, which counts them
-too, finds the service `crowded`. The audit frees the places whose ends no rule has seen.
+A full set does not prove a full service: the place of a closed connection stays taken until the kernel's next
+sweep. So clients pass without a place, in proportion to the recent closes, which token buckets measure. With
+a limit of 100, the first 5 closes let nobody pass. Up to 20 closes let 30 pass, up to 65 let 120 pass, and
+up to 200 let 390 pass. Beyond that the set tells nothing, and all pass. Those clients are in the set
+`unplaced`, until they close or the audit gives them places.
 
 Behind the SYN proxy, a SYN without a cookie is `unproven` and pays nothing. The ACK that ends its handshake
-pays instead. More cookies would cost clients, since the proxy does not repeat a lost packet. So they are
-only used at the limit, to keep the clients beyond it away from the servers.
+pays instead. A limit never asks for cookies, since the proxy does not repeat a packet that is dropped.
+
+These sets have the numbers of services:
+
+| set | added by | effect |
+|---|---|---|
+| LATELY_FULL | a client that finds no place | The daemon counts and audits the service. |
+| CHURNING | a close that overflows a bucket | Clients pass without a place, until the sweep. |
+| CROWDED | `crowding`, near the limit | No client passes without a place. |
+| RESERVED | `audit`, above the limit | New clients are dropped, so unplaced ones get the free places. |
+| DROPPING | a drop behind the proxy | SYNs are dropped for a moment, and so stay away from the servers. |
 
 Apart from that ACK, only a packet that opens a connection is dropped. With the nftables dataplane that is
 the first packet of an entry of conntrack. With IPVS it is a SYN, or a datagram of an unknown flow. IPVS needs
@@ -35,7 +44,7 @@ from keepalive_py.kernel.codecs.nft_expressions import ACCEPT, ACK, DROP, FIN, R
 from keepalive_py.kernel.codecs.nft_frame import KINDS, Kind, kind_of
 from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
-from keepalive_py.kernel_resources import PROXIED, Hooks
+from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
@@ -47,14 +56,16 @@ SWEPT_PER_SECOND: Final = 100_000
 MIN_SWEEP_INTERVAL: Final = 0.1  # s
 MAX_FLOWS: Final = 1 << 24
 SWEEP_DELAY: Final = 0.3  # s that a sweep may be late, or take to free the places
-CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)  # the sizes of the buckets, as shares of `max_connections`
-UNPLACED_TIME: Final = 5  # s for which a client without a place counts, unless it closes
-FULL_TIME: Final = 2  # s for which LATELY_FULL and DROPPING have a service
+# The sizes of the buckets, as shares of `max_connections`. With the first, closed connections can keep a
+# tenth of the places. Finer steps would cost a rule each.
+CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)
+FULL_TIME: Final = 2  # s for which LATELY_FULL has a service
+DROPPING_TIME: Final = 0.1  # s
 CONNECTION_SETS: Final = ("open", "flows")  # how their names begin
-# These sets have numbers of services.
 CHURNING: Final = tuple(f"churning{level}" for level in range(len(CHURN_SHARES)))
 CROWDED: Final = "crowded"
-DROPPING: Final = "dropping"
+RESERVED: Final = "reserved"
+DROPPING: Final = {"max_connections": "dropping_connections", "max_connection_rate": "dropping_rate"}
 LATELY_FULL: Final = "lately_full"
 EXPIRING: Final = SET_DYNAMIC | SET_TIMEOUT
 # The sets that count the dropped packets of each service, by keyword.
@@ -96,9 +107,8 @@ def table(
     """Return the table. The packets of `exempt` services pass, even if a limited service matches them too."""
     built = Objects()
     built.sets.update(dict.fromkeys(COUNTERS.values(), Set((SLOT,), flags=SET_DYNAMIC)))
-    built.sets.update(
-        dict.fromkeys((*CHURNING, CROWDED, DROPPING, LATELY_FULL), Set((SLOT,), flags=EXPIRING))
-    )
+    for name in (LATELY_FULL, *CHURNING, CROWDED, RESERVED, *DROPPING.values()):
+        built.sets[name] = Set((SLOT,), flags=EXPIRING)
     built.chains[UNLIMITED] = Chain((ACCEPT,))
     admit: dict[ServiceKey, str] = {}
     follow: dict[ServiceKey, str] = {}
@@ -195,6 +205,11 @@ def _sweep_interval(size: int) -> float:
     return min(max(size / SWEPT_PER_SECOND, MIN_SWEEP_INTERVAL), 1.0)
 
 
+def unswept_time(size: int) -> float:
+    """Return the seconds after which the place of a closed connection is free."""
+    return _sweep_interval(size) + SWEEP_DELAY
+
+
 def _unproven(family: Family) -> str:
     return f"unproven{DIGIT[family]}"
 
@@ -209,7 +224,7 @@ class _ServiceChains:
         self._idle = idle
         self._in_ipvs = in_ipvs
         self._size = service.vs.max_connections
-        self._unswept_time = _sweep_interval(self._size) + SWEEP_DELAY
+        self._unswept_time = unswept_time(self._size)
         self._has_flows = service.has(Protocol.UDP) and not service.is_tracked
         self._number = rule.next_number(1, service.number)
         self._add_sets()
@@ -260,8 +275,8 @@ class _ServiceChains:
 
     def _proving(self) -> Iterator[bytes]:
         yield IS_KNOWN + ACCEPT
-        for name in (DROPPING, CROWDED):
-            yield self._number + rule.is_in(name) + rule.set_number(rule.CONNECTION_MARK, PROXIED)
+        for keyword, name in DROPPING.items():
+            yield self._number + rule.is_in(name) + self._number + rule.count_in(COUNTERS[keyword]) + DROP
         yield ACCEPT
 
     def _deferral(self) -> Iterator[bytes]:
@@ -279,7 +294,7 @@ class _ServiceChains:
             ends = rule.load(*rule.ENDS[family])
             yield tcp + ends + rule.delete_from(_unproven(family))
             if self._size:
-                yield tcp + IS_ESTABLISHED + ends + rule.keep_in(self._open(family), self._idle.tcp)
+                yield from self._prolong(family)
         yield ACCEPT
 
     def _churn_buckets(self) -> list[tuple[int, int]]:
@@ -301,7 +316,9 @@ class _ServiceChains:
             yield ends + rule.is_in(name) + ends + rule.delete_from(name) + rule.jump(self._freed)
 
     def _count_drop(self, keyword: str) -> bytes:
-        note = self._number + rule.keep_in(DROPPING, FULL_TIME) if self._service.is_proxied else b""
+        note = (
+            self._number + rule.keep_in(DROPPING[keyword], DROPPING_TIME) if self._service.is_proxied else b""
+        )
         return note + self._number + rule.count_in(COUNTERS[keyword]) + DROP
 
     def _exemption(self) -> Iterator[bytes]:
@@ -316,13 +333,11 @@ class _ServiceChains:
         service = self._service
         if rate := service.vs.max_connection_rate:
             yield rule.over_rate(rate, max(MIN_BURST, rate)) + self._count_drop("max_connection_rate")
+        if service.has(Protocol.TCP) and self._size:
+            yield self._number + rule.is_in(RESERVED) + self._count_drop("max_connections")
         for family in service.families:
-            ends = rule.load(*rule.ENDS[family])
             if service.has(Protocol.TCP) and self._size:
-                # An element keeps its first timeout, and nft(8) cannot load one that expires later than that.
-                take = ends + rule.keep_in(self._open(family), self._idle.tcp)
-                shorten = ends + rule.keep_in(self._open(family), min(HALF_OPEN_TIME, self._idle.tcp))
-                yield rule.only(family, Protocol.TCP) + take + shorten + self._accept
+                yield self._take_tcp(family, self._open(family)) + self._accept
             if service.has(Protocol.UDP):
                 yield (
                     rule.only(family, Protocol.UDP)
@@ -339,17 +354,22 @@ class _ServiceChains:
         yield self._count_drop("max_connections")
 
     def _admission_without_place(self) -> Iterator[bytes]:
-        """A bucket hides twice its size: what closes at once, and what closes until the sweep."""
-        notes = []
-        for family in self._service.families:
-            note = rule.load(*rule.ENDS[family]) + rule.keep_in(unplaced_set(family), UNPLACED_TIME)
-            notes.append(rule.only(family, Protocol.TCP) + note)
+        """When a bucket has overflowed, the next one can take twice its size in closes before the sweep: its
+        content, and what refills. So many clients pass."""
+        notes = [self._take_tcp(family, unplaced_set(family)) for family in self._service.families]
         let_pass = rule.jump(self._add_chain("pass", [*notes, self._accept]))
         allowances = [rule.within_rate(rate, 2 * size) for rate, size in self._churn_buckets()[1:]]
         unbounded = b""
         yield self._number + rule.is_in(CROWDED) + self._count_drop("max_connections")
         for name, allowance in zip(CHURNING, [*allowances, unbounded], strict=True):
             yield self._number + rule.is_in(name) + allowance + let_pass
+
+    def _take_tcp(self, family: Family, name: str) -> bytes:
+        """An element keeps its first timeout, and nft(8) cannot load one that expires later than that."""
+        ends = rule.load(*rule.ENDS[family])
+        take = ends + rule.keep_in(name, self._idle.tcp)
+        shorten = ends + rule.keep_in(name, min(HALF_OPEN_TIME, self._idle.tcp))
+        return rule.only(family, Protocol.TCP) + take + shorten
 
     def _take_udp(self, family: Family) -> bytes:
         if not self._size:
@@ -382,14 +402,17 @@ class _ServiceChains:
     def _follow_tcp(self, family: Family) -> Iterator[bytes]:
         tcp = rule.only(family, Protocol.TCP)
         ends = rule.load(*rule.ENDS[family])
-        prolong = ends + rule.keep_in(self._open(family), self._idle.tcp) + ACCEPT
-        has_place = ends + rule.is_in(self._open(family))
         for freeing in self._free(family, ends):
             yield tcp + IS_LAST + freeing
+        yield from self._prolong(family)
+
+    def _prolong(self, family: Family) -> Iterator[bytes]:
+        is_open = rule.only(family, Protocol.TCP)
         if self._service.is_tracked:
-            yield tcp + IS_ESTABLISHED + has_place + prolong
-        else:
-            yield tcp + has_place + prolong
+            is_open += IS_ESTABLISHED
+        ends = rule.load(*rule.ENDS[family])
+        for name in (self._open(family), unplaced_set(family)):
+            yield is_open + ends + rule.is_in(name) + ends + rule.keep_in(name, self._idle.tcp) + ACCEPT
 
     def _follow_udp(self, family: Family) -> Iterator[bytes]:
         """An open flow passes, also if the set has no place for it."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import errno
 import struct
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.limits import rules
@@ -21,11 +21,12 @@ from keepalive_py.kernel.codecs.nft_expressions import length_of
 from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, MEMBER, Objects, Set
 from keepalive_py.kernel.codecs.nft_steps import batches, singly
 
+T = TypeVar("T")
+
 NUMBER: Final = struct.Struct("=I")  # of a service, as a key
 MAX_RESERVED: Final = 1 << 16  # places of a new set for which the kernel reserves memory, some 32 bytes each
 RESERVED_AT_ONCE: Final = 1 << 20  # places of the sets that one transaction creates
 EXPIRES_SOON: Final = 500  # ms
-CROWDED_LEASE: Final = 20  # s after which a service is no longer crowded if the daemon has ended
 
 
 @dataclass(slots=True)
@@ -88,21 +89,30 @@ class LimitTable(TimeoutTable):
         for names in batches(sets, lambda name: min(sets[name].size, MAX_RESERVED), RESERVED_AT_ONCE):
             self.transact_in_parts(map(encode, names))
 
-    def free(self, stale: Mapping[str, Collection[bytes]]) -> dict[str, int]:
-        """Free the `stale` places of each set, and return how many of them were still taken."""
+    def lease(self, name: str, numbers: Collection[int], seconds: int) -> None:
+        """Let a set have just these services, for at most so many seconds."""
         self.repair()
-        return {name: self._free(name, keys) for name, keys in stale.items()}
-
-    def set_crowded(self, numbers: Collection[int]) -> None:
-        """Let just these services be crowded, for as long as the daemon keeps saying so."""
-        self.repair()
-        lease = CROWDED_LEASE * 1000
-        present = dict(self.expirations(rules.CROWDED))
+        duration = seconds * 1000
+        present = dict(self.expirations(name))
         wanted = set(map(NUMBER.pack, numbers))
-        if wanted != present.keys() or any(left < lease / 2 for left in present.values()):
-            elements = [(key, b"", lease) for key in wanted]
-            additions = self.codec.add_expiring(rules.CROWDED, elements, CROWDED_LEASE)
-            self.transact([self.codec.flush(rules.CROWDED), *additions])
+        if wanted != present.keys() or any(left < duration / 2 for left in present.values()):
+            additions = self.codec.add_expiring(name, [(key, b"", duration) for key in wanted], seconds)
+            self.transact([self.codec.flush(name), *additions])
+
+    def give_places(self, name: str, source: str, keys: Collection[bytes], *, size: int, idle: int) -> None:
+        """Move as many of these clients from the set `source` as the set `name` has free places."""
+        free_places = max(0, size - len(self.keys(name)))
+        waiting = [(key, b"", left) for key, left in self.expirations(source) if key in keys]
+
+        def move(some: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
+            deletions = self.codec.delete_elements(source, [key for key, _, _ in some])
+            return [*deletions, *self.codec.add_expiring(name, some, idle)]
+
+        try:
+            self._change_present(waiting[:free_places], move)
+        except KernelError as error:
+            if error.errno != errno.ENFILE:  # the other places wait for the sweep
+                raise
 
     def _catch_up(self, name: str, before: Members, after: Members, *, is_quota: bool) -> None:
         """Follow what has happened while the set was filled. A connection that has begun meanwhile gets no
@@ -110,26 +120,28 @@ class LimitTable(TimeoutTable):
         if not is_quota:
             self._add(name, {key: after[key] for key in after.keys() - before.keys()})
         else:
-            self._free(name, before.keys() - after.keys())
+            self.free(name, before.keys() - after.keys())
 
-    def _free(self, name: str, keys: Collection[bytes]) -> int:
+    def free(self, name: str, keys: Collection[bytes]) -> int:
+        """Delete these elements of a set, and return how many of them it still had."""
         if not keys:
             return 0
         taken = [key for key, left in self.expirations(name) if key in keys and left > EXPIRES_SOON]
-        for start in range(0, len(taken), MAX_ELEMENTS):
-            self._delete(name, taken[start : start + MAX_ELEMENTS])
+        self._change_present(taken, lambda some: list(self.codec.delete_elements(name, some)))
         return len(taken)
 
-    def _delete(self, name: str, keys: Sequence[bytes]) -> None:
-        """One element that has just expired fails the whole transaction, so the halves are tried then."""
-        try:
-            self.transact(list(self.codec.delete_elements(name, keys)))
-        except KernelError as error:
-            if error.errno != errno.ENOENT:
-                raise
-            if len(keys) > 1:
-                self._delete(name, keys[: len(keys) // 2])
-                self._delete(name, keys[len(keys) // 2 :])
+    def _change_present(self, elements: Sequence[T], encode: Callable[[Sequence[T]], list[bytes]]) -> None:
+        """One element that has just left, or finds no room, fails its transaction. The halves follow."""
+        for start in range(0, len(elements), MAX_ELEMENTS):
+            some = elements[start : start + MAX_ELEMENTS]
+            try:
+                self.transact(encode(some))
+            except KernelError as error:
+                if len(some) > 1 and error.errno in (errno.ENOENT, errno.ENFILE):
+                    self._change_present(some[: len(some) // 2], encode)
+                    self._change_present(some[len(some) // 2 :], encode)
+                elif error.errno != errno.ENOENT:
+                    raise
 
     def _add(self, name: str, members: Members) -> None:
         for idle in {seconds for seconds, _ in members.values()}:

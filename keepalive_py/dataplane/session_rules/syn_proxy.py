@@ -2,7 +2,7 @@
 
 The kernel's synproxy answers such a SYN, and keeps nothing. For an ACK with a valid cookie it sends a SYN in
 the client's name, which is balanced like any other. Below the rate it is not used, because a connection fails
-if that ACK is lost. The limits of a service ask for a cookie earlier, by giving the SYN our mark.
+if that ACK is lost.
 
 The proxy drops an ACK without a valid cookie, and takes any ACK of a young connection for its first one if
 both sides have sent the same number of bytes. So it gets one ACK for each cookie, as long as a set has room
@@ -106,7 +106,6 @@ def _add_choice(built: Objects, kind: Kind, rate: int) -> str:
     built.chains[chain] = Chain(
         (
             tcp + IS_SYN + is_above + rule.jump(f"{chain}_cookie"),
-            tcp + IS_SYN + rule.has_number(rule.CONNECTION_MARK, PROXIED) + rule.jump(f"{chain}_cookie"),
             tcp + IS_ACK + ends + rule.is_in(waiting) + ends + rule.delete_from(waiting) + mark,
             tcp + IS_ACK + key + rule.is_in(overflowed) + mark,
             rule.ACCEPT,

@@ -1,0 +1,32 @@
+"""The clients that have passed without a place."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from keepalive_py.dataplane.limits import rules
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.net import Family
+
+
+class Unplaced:
+    """A reading of the sets that all services share. The constructor blocks."""
+
+    def __init__(self, table: NamedTable) -> None:
+        self._by_destination: dict[bytes, set[bytes]] = defaultdict(set)
+        for family in (Family.INET, Family.INET6):
+            for key in table.keys(rules.unplaced_set(family)):
+                self._by_destination[_destination(key)].add(key)
+
+    def beside(self, places: Iterable[bytes]) -> set[bytes]:
+        """Return the clients of the service that has these places. They have the same destinations, which
+        also holds for a service by mark."""
+        clients: set[bytes] = set()
+        for destination in {_destination(key) for key in places}:
+            clients |= self._by_destination[destination]
+        return clients
+
+
+def _destination(key: bytes) -> bytes:
+    return key[len(key) // 2 :]
