@@ -106,6 +106,7 @@ SAMPLE_SIZE: Final = 20  # other servers, other ports or new suspects that are p
 MAX_EXAMINATIONS: Final = 64
 MAX_EXAMINATIONS_PER_HOST: Final = 12
 MAX_RECOVERY_PROBES: Final = 64  # in one poll
+MIN_RECOVERY_PROBES: Final = 8  # while examinations need the time: clients wait for those, and not for these
 
 
 class Stage(enum.Enum):
@@ -296,7 +297,7 @@ class FailureDetector:
             self._on_own_result(step, target, verdict)
         if isinstance(verdict, Passed):
             for suspect, others in self._active.items():
-                if target in others and self.members.of(suspect) and self.members.of(target):
+                if others and target in others and self.members.of(suspect) and self.members.of(target):
                     self._on_other_server_passed(step, suspect, target, took)
 
     def review_stuck(self, step: Step) -> None:
@@ -350,7 +351,8 @@ class FailureDetector:
                     host_answers = self._answers.has_answered(target.host, since=state.failing_since)
                     due_for_probe.setdefault(target if host_answers else target.host, []).append(target)
         chosen = [self._draw(targets, 1)[0] for targets in due_for_probe.values()]
-        for target in self._sample(chosen, MAX_RECOVERY_PROBES):
+        room = max(MIN_RECOVERY_PROBES, MAX_RECOVERY_PROBES - SYNS_PER_PROBE * examinations.total())
+        for target in self._sample(chosen, room):
             step.probes.append(self._make_probe(target, attempts=1))  # a lost SYN only delays its return
         return examinations
 

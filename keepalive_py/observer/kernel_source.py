@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataplane import IPVS, NFTABLES, flows
@@ -35,6 +35,15 @@ MAX_POLL_INTERVAL: Final = 0.25  # s
 POLL_PAUSE: Final = 50  # times the processor time of the last poll
 
 
+class Shape(NamedTuple):
+    """All that the table follows from, apart from the names of the servers."""
+
+    ways: set[Way]
+    observed: list[ServiceKey]
+    options: rules.Options
+    exempt: list[ServiceKey]
+
+
 class KernelSource(Sockets):
     """Observes handshakes by nftables rules. It is a `Source`.
 
@@ -49,7 +58,7 @@ class KernelSource(Sockets):
         self._members = Members()
         self._base = Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
-        self._exempt: list[ServiceKey] = []
+        self._shape: Shape | None = None  # of `_base`
         self._observed: list[ServiceKey] = []
         self._table = KeptTable(keeper, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
@@ -69,9 +78,7 @@ class KernelSource(Sockets):
                     self._observed = await asyncio.to_thread(
                         lambda: [key for vs in blocks for key in service_keys(vs, config)]
                     )
-                self._base, self._exempt = await asyncio.to_thread(
-                    self._build, config, blocks, members.by_way
-                )
+                self._base, self._shape = await asyncio.to_thread(self._build, config, blocks, members.by_way)
             self._members = members
             self._released = None
             if self._heartbeat is not None:  # its mark may change
@@ -93,19 +100,24 @@ class KernelSource(Sockets):
 
     def _build(
         self, config: Config, blocks: list[VirtualServer], servers: rules.Names
-    ) -> tuple[Objects, list[ServiceKey]]:
-        methods = {rs.forwarding for vs in blocks for rs in vs.real_servers}
+    ) -> tuple[Objects, Shape]:
+        def are_fullnat() -> Iterator[bool]:
+            return (rs.forwarding is Forwarding.FNAT for vs in blocks for rs in vs.real_servers)
+
+        has_fullnat = any(are_fullnat())
         options = rules.Options(
             in_ipvs=self._dataplane == IPVS,
-            has_fullnat=Forwarding.FNAT in methods,
-            is_tracked=self._dataplane != IPVS or methods == {Forwarding.FNAT},
+            has_fullnat=has_fullnat,
+            is_tracked=self._dataplane != IPVS or (has_fullnat and all(are_fullnat())),
             has_syn_proxy=any(vs.syn_proxy for vs in blocks),
             redispatches=any(vs.redispatch for vs in blocks),
             mark=1 << config.global_defs.mark_bit,
         )
         exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
         of_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
-        return rules.table(servers, self._observed, options, of_tcp), of_tcp
+        shape = Shape(set(servers), self._observed, options, of_tcp)
+        table = rules.with_servers(self._base, servers) if shape == self._shape else None
+        return table or rules.table(servers, self._observed, options, of_tcp), shape
 
     async def waiting(self) -> dict[Target, float]:
         await asyncio.sleep(self._pause)
@@ -156,7 +168,8 @@ class KernelSource(Sockets):
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
-        spared = {(key.endpoint.address.packed, key.endpoint.port) for key in self._exempt if key.endpoint}
+        exempt = self._shape.exempt if self._shape else ()
+        spared = {(key.endpoint.address.packed, key.endpoint.port) for key in exempt if key.endpoint}
         if servers := {(target.server.packed, target.port) for target in targets if target.way.sees_answers}:
             with short_switch_interval():
                 await asyncio.to_thread(
@@ -170,6 +183,7 @@ class KernelSource(Sockets):
         self._reader = self._heartbeat = None
         self._members = Members()
         self._base = Objects()
+        self._shape = None
         await self._table.close(keep_table=False)
 
 

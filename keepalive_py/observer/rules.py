@@ -18,6 +18,7 @@ some 350 instructions, so it passes only one: IPVS sends requests through `outpu
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import product
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding, TunnelType
@@ -117,6 +118,21 @@ def table(
     return built
 
 
+def with_servers(base: Objects, servers: Names) -> Objects | None:
+    """Return a table with other servers on the same ways, or None if they need other rules."""
+    built = Objects(base.chains, base.sets, dict(base.elements))
+    for way, names in servers.items():
+        members = _by_suffix(way, names)
+        if members.keys() != {
+            suffix for suffix in ("", "_any") if f"servers{suffix}_{way.name}" in base.sets
+        }:
+            return None
+        for prefix, suffix in product(("", "icmp_"), members):
+            if (name := f"{prefix}servers{suffix}_{way.name}") in base.sets:
+                built.elements[name] = members[suffix]
+    return built
+
+
 def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objects:
     """Return the table in which the refusals of these servers pass at once."""
     built = Objects(base.chains, base.sets, dict(base.elements))
@@ -160,6 +176,16 @@ def _count_arrivals(
     built.chains["arrive"] = Chain((TCP + rule.tcp_flags(SYN, FLAGS) + rule.jump("arrived"),), hook)
 
 
+def _by_suffix(way: Way, names: Collection[bytes]) -> dict[str, objects.Elements]:
+    """Return the elements of the sets of servers. "_any" has those without a port."""
+    length = LENGTH[way.family]
+    without_port = {name: MEMBER for name in names if len(name) == length}
+    with_port = dict.fromkeys(names, MEMBER)
+    for name in without_port:
+        del with_port[name]
+    return {suffix: members for suffix, members in (("", with_port), ("_any", without_port)) if members}
+
+
 class _Rules:
     """Adds the chains and sets of one way to a table. A set is declared by its first use."""
 
@@ -167,9 +193,7 @@ class _Rules:
         self._built = built
         self._way = way
         self._options = options
-        self._names: dict[str, objects.Elements] = {}  # "_any" has the servers without a port
-        for name in names:
-            self._names.setdefault("_any" * (len(name) == LENGTH[way.family]), {})[name] = MEMBER
+        self._names = _by_suffix(way, names)
 
     def requests(self, step: str, *, waits: bool, counts: bool) -> Iterator[bytes]:
         """Yield the rules for packets to a server. The `step` "begin" is at the hook `output`, which also has

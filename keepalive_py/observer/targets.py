@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, cached_property
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import (
     Config,
@@ -20,6 +21,8 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.net import Address, Endpoint, Family
+
+BEYOND_PORTS: Final = b"\xff" * 4  # a port has two bytes, and two zeros after them
 
 
 class Way(NamedTuple):
@@ -49,6 +52,9 @@ class Target(NamedTuple):
 
     way: Way
     key: bytes
+
+    def __hash__(self) -> int:
+        return hash(self.key)  # that of the way takes ten times as long
 
     @property
     def host(self) -> bytes:
@@ -144,14 +150,12 @@ class Members:
         return members
 
     @cached_property
-    def _names_by_host(self) -> dict[Way, dict[bytes, list[bytes]]]:
-        index: dict[Way, dict[bytes, list[bytes]]] = {}
-        for way, names in self.by_way.items():
-            hosts = index[way] = {}
-            length = LENGTH[way.family]
-            for name in names:
-                hosts.setdefault(name[:length], []).append(name)
-        return index
+    def _sorted_names(self) -> dict[Way, list[bytes]]:
+        return {way: sorted(names) for way, names in self.by_way.items()}
+
+    def _names_at(self, way: Way, host: bytes) -> list[bytes]:
+        names = self._sorted_names.get(way, [])
+        return names[bisect_left(names, host) : bisect_left(names, host + BEYOND_PORTS)]
 
     def of(self, target: Target) -> list[tuple[ServiceState, ServerState]]:
         names = self.by_way.get(target.way, {})
@@ -164,14 +168,18 @@ class Members:
         ]
 
     def hosts(self) -> set[bytes]:
-        return set[bytes]().union(*self._names_by_host.values())
+        hosts = set[bytes]()
+        for way, names in self.by_way.items():
+            length = LENGTH[way.family]
+            hosts.update(name[:length] for name in names)
+        return hosts
 
     def beside(self, target: Target) -> list[Target]:
         """Return the other targets of its host, as far as the file names their ports and addresses."""
         way = target.way
         host = target.host
         keys = set[bytes]()
-        for name in self._names_by_host.get(way, {}).get(host, ()):
+        for name in self._names_at(way, host):
             if name == host:
                 continue
             for server in self.by_way[way][name]:

@@ -209,9 +209,12 @@ class Condition:
             delay = every() if callable(every) else every
             if self.problems and (self._failure is not None or delay is None):
                 delay = self._pause = next_pause(self._pause)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(delay):
-                    await woken.wait()
+            if delay == 0:  # the attempt has its own pause, and a timeout costs three turns of the loop
+                await asyncio.sleep(0)
+            else:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(delay):
+                        await woken.wait()
             woken.clear()
             with log.guard(failure.kind):
                 await self._attempt(attempt, failure)

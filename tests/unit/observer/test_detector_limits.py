@@ -567,3 +567,15 @@ def test_before_its_first_client_the_checks_of_a_server_tell_how_slow_it_is(line
         checker.history.add(verdict, 0, took)
     node.counters[target]["completed"] = served
     assert node.suspect(target)[0].grace == grace
+
+
+@pytest.mark.parametrize(("examined", "recovery_probes"), [(0, 64), (1, 52), (10, 8)])
+def test_probes_of_ejected_servers_yield_to_those_for_which_clients_wait(examined, recovery_probes):
+    node = Node(*(service((2 * pool + 1, 2 * pool + 2), port=100 + pool) for pool in range(80)))
+    dead, witnesses = node.targets[::2], node.targets[1::2]
+    for target, witness in zip(dead[:70], witnesses, strict=False):
+        node.examine(target, SILENT, witness)
+    node.suspect(*dead[70 : 70 + examined])
+    probes = node.poll(after=0.2).probes
+    assert len(probes) == recovery_probes
+    assert set(probed(probes)) <= set(node.ejected())

@@ -4,6 +4,7 @@ import asyncio
 import struct
 from functools import partial
 from ipaddress import ip_address
+from itertools import combinations, product
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -18,11 +19,11 @@ from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel.codecs.nft_expressions import STATUS_SNAT
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.kernel_resources import FORWARD, OUTPUT, POSTROUTING, PREROUTING, PROXIED, Hooks
-from keepalive_py.net import Endpoint
-from keepalive_py.observer import kernel_source
+from keepalive_py.net import Endpoint, Family
+from keepalive_py.observer import kernel_source, rules
 from keepalive_py.observer.kernel_source import KernelSource
 from keepalive_py.observer.source import Reading
-from keepalive_py.observer.targets import Members, Target, names_of
+from keepalive_py.observer.targets import Members, Target, Way, names_of
 from keepalive_py.system import keeper
 from keepalive_py.wire import probes
 
@@ -453,3 +454,16 @@ async def test_only_the_clients_of_nat_with_redispatch_lose_their_entries_of_con
     await node.source.move_clients([node.target(), direct], 0.5)
     assert node.rescheduled == [0.25, 0.5]
     assert deletions == [({(ip_address(SERVER).packed, 8080)}, {(ip_address("192.0.2.2").packed, 80)})]
+
+
+@pytest.mark.parametrize("method", [Forwarding.NAT, Forwarding.DR, Forwarding.TUN])
+def test_a_table_with_other_servers_equals_a_new_one(method):
+    way = Way(method, Family.INET, Family.INET)
+    options = rules.Options(True, False, False, False, True)
+    hosts = [ip_address(SERVER) + offset for offset in range(2)]
+    names = [host.packed for host in hosts] + [encode_endpoint(host, 80) for host in hosts]
+    pools = [pool for size in (1, 2, 3) for pool in combinations(names, size)]
+    tables = {pool: rules.table({way: pool}, (), options) for pool in pools}
+    for before, after in product(pools, pools):
+        has_same_rules = set(map(len, before)) == set(map(len, after))
+        assert rules.with_servers(tables[before], {way: after}) == (tables[after] if has_same_rules else None)
