@@ -59,6 +59,7 @@ KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
 INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
 LOOK_SHARE: Final = 0.01  # of a processor, for each kind of look
+BATCH_SHARE: Final = 0.004  # for the inspection of a node with several batches, which never rests
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
 BATCH_SIZE, MAX_ADDRESSES, MAX_SERVERS = 64, 16, 32
 EARLIER: Final = -1  # the batch of the findings from before a reload
@@ -137,6 +138,9 @@ class Diagnosis(Component):
             await self._repeat(
                 "network", self._inspect, INSPECTION_INTERVAL, waits=any(self._inspected.values())
             )
+            self._paces["network"].share = (
+                BATCH_SHARE if len(config.virtual_servers) > BATCH_SIZE else LOOK_SHARE
+            )
 
     async def follow_pools(self, change: PoolChange) -> None:
         """The looks go on where they are, and meet the new servers in their turn."""
@@ -211,17 +215,11 @@ class Diagnosis(Component):
     async def _watch_forwarding(self) -> float:
         """Update the obstacles. This never pauses for longer: the other nodes wait for it."""
         lost: dict[Family, int] = {}
+        unrouted = frozenset[Family]()
         if self._families:
-            lost, _ = await self._in_thread(
-                lambda: {
-                    each: unforwarded_packets(each) for each in self._families if is_forwarding_off(each)
-                }
-            )
+            (lost, unrouted), _ = await self._in_thread(self._read_forwarding)
         off = frozenset(lost)
         self._unforwarded = {each: self._unforwarded.get(each, lost[each]) for each in off}
-        unrouted = frozenset[Family]()
-        if self._families and self._config.global_defs.require_default_route:
-            unrouted, _ = await self._in_thread(lambda: without_default_route(self._families))
         refused = self._writer.step_error_log.logged.values()
         conditions = Conditions(
             absent=self._outage or ("there is no dataplane" if self._missing else ""),
@@ -257,6 +255,13 @@ class Diagnosis(Component):
         self._set_problems("forwarding", problems)
         self._node.set_fitness(fitness)
         return 0.0
+
+    def _read_forwarding(self) -> tuple[dict[Family, int], frozenset[Family]]:
+        """Return the dropped packets of the families without forwarding, and those without a needed route."""
+        families = self._families
+        lost = {family: unforwarded_packets(family) for family in families if is_forwarding_off(family)}
+        needs_route = self._config.global_defs.require_default_route
+        return lost, without_default_route(families) if needs_route else frozenset()
 
     async def _watch_dpvs(self) -> float:
         assert self._dpvs is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from itertools import islice
 from typing import Final
 
@@ -62,6 +63,9 @@ class NodeChecks:
         self._dropped = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
         self._routed: tuple[Forwarding, ...] | None = None
+        # Like `host`, these keep what they have read: hundreds of servers are behind one link.
+        self._forwards_except = cache(_forwards_except)
+        self._firewall_result = cache(firewall_result)
 
     def close(self) -> None:
         self.host.close()
@@ -153,7 +157,7 @@ class NodeChecks:
         elif server.forwarding is Forwarding.DR and route.gateway is not None:
             if not self.host.has_host_route(address):  # whose next hop can be the server itself
                 yield failed(Step.ROUTE, not_on_link(where, f"the route is {route}"))
-        elif server.forwarding in self.routed and _forwards_except(family, link := route.link.name):
+        elif server.forwarding in self.routed and self._forwards_except(family, link := route.link.name):
             what = f"forwarding is off on {link}, where the answers of the server arrive"
             name = "forwarding" if family is Family.INET else "force_forwarding"
             problem = Problem("forwarding_off", what, where, "it is 0", sysctl_command(family, name, 1, link))
@@ -205,7 +209,7 @@ class NodeChecks:
         except (KeepaliveError, OSError) as error:
             yield untested(Step.FIREWALL, str(error))
         else:
-            yield firewall_result(service.key.family)
+            yield self._firewall_result(service.key.family)
 
     def arp_tables(self) -> list[str]:
         with contextlib.suppress(KeepaliveError, OSError):

@@ -14,7 +14,7 @@ from typing import Final
 
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.diagnosis.half_open import HalfOpenTracker, Target
-from keepalive_py.kernel.codecs.nft_frame import decode_endpoint, kind_of
+from keepalive_py.kernel.codecs.nft_frame import Kind, decode_endpoint, kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Protocol
@@ -33,6 +33,8 @@ Member = tuple[ServiceKey, Endpoint]
 class Refusals:
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
+        self._keys: list[ServiceKey] = []
+        self._kinds: set[Kind] = set()  # of these services
         self._counted: dict[tuple[str, bytes], int] = {}
         self.watched: dict[Member, tuple[float, Counters] | None] = {}  # with the time of these counters
         self._refused: dict[Member, int] = {}
@@ -78,9 +80,12 @@ class Refusals:
         present = tracker.progressing | tracker.reset
         seen = {server + port.to_bytes(2) + bytes(2) for _, _, server, port in present}
         seen |= {server for _, _, server, _ in present}
-        with contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
+        if (keys := list(table)) != self._keys:
+            self._keys = keys
             # The counter of a firewall mark may be that of UDP.
-            for kind in {kind_of(key) for key in table if key.protocol is Protocol.TCP}:
+            self._kinds = {kind_of(key) for key in keys if key.protocol is Protocol.TCP}
+        with contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
+            for kind in self._kinds:
                 for raw, (count, _) in kernel.counters(kind.connections).items():
                     self._counted[kind.name, raw] = count
                     if count > before.get((kind.name, raw), 0) and raw[kind.key_length :] not in seen:

@@ -100,10 +100,15 @@ class Host:
     @cached_property
     def addresses(self) -> list[tuple[int, IPv4Interface | IPv6Interface]]:
         """The addresses with their prefix, each after the index of its interface."""
+        return [(index, ip_interface((packed, length))) for index, packed, length in self._packed_addresses]
+
+    @cached_property
+    def _packed_addresses(self) -> list[tuple[int, bytes, int]]:
+        families = tuple(Family)
         return [
-            (index, ip_interface((bytes(fields.get(IFA_LOCAL) or fields[IFA_ADDRESS]), length)))
+            (index, bytes(fields.get(IFA_LOCAL) or fields[IFA_ADDRESS]), length)
             for (family, length, _, _, index), fields in self._dump(GET_ADDRESS, ADDRESS)
-            if family in tuple(Family)
+            if family in families
         ]
 
     @cached_property
@@ -126,9 +131,9 @@ class Host:
     @cached_property
     def _subnets(self) -> list[tuple[int, IPv4Interface | IPv6Interface]]:
         return [
-            (index, own)
-            for index, own in self.addresses
-            if own.network.num_addresses > 1 and index in self.links and self.links[index].has_arp
+            (index, ip_interface((packed, length)))
+            for index, packed, length in self._packed_addresses
+            if length < 8 * len(packed) and index in self.links and self.links[index].has_arp
         ]
 
     def has_routing_policy(self, family: Family) -> bool:

@@ -42,12 +42,12 @@ class Pace:
     def __init__(self, budget: Budget, *, share: float, interval: float) -> None:
         self.pause = interval  # after the last run
         self._budget = budget
-        self._share = share
+        self.share = share
         self._interval = interval
 
     def after(self, cost: float) -> float:
         """Return the pause that follows a run of `cost` seconds."""
-        self.pause = max(self._interval, cost / min(self._share, self._budget.share_for(self)))
+        self.pause = max(self._interval, cost / min(self.share, self._budget.share_for(self)))
         if cost > 0:
             self._budget.note(self, cost, self.pause)
         return self.pause
