@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import zip_longest
 
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
@@ -38,9 +39,9 @@ class DesiredTable:
         self._services: Sequence[ServiceState] = ()
         # By index: the virtual servers of the same IPVS services.
         self._sharing: tuple[tuple[int, ...], ...] = ()
-        # The virtual servers by the addresses of their real servers, and the configuration that has them.
+        # The indexes of the virtual servers by the addresses of their real servers.
         self._by_server: dict[bytes, list[int]] = {}
-        self._indexed: Config | None = None
+        self._indexed: Sequence[VirtualServer] = ()
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
         """Compute the table from `services`, which are those of the running configuration, in its order. The
@@ -48,7 +49,6 @@ class DesiredTable:
         if services is not self._services or fwmarks is not self.fwmarks:
             self._sharing = sharing(self._running.config, fwmarks)
         self._services, self.fwmarks = services, fwmarks
-        self._indexed = None
 
     async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
         """Return the firewall marks for the groups of `config`. In a thread: a group can have 10,000
@@ -111,10 +111,24 @@ class DesiredTable:
 
     def with_servers(self, addresses: Iterable[Address]) -> list[int]:
         """Return the indexes of the virtual servers that have a real server with one of these addresses."""
-        if self._indexed is not self._running.config:
-            self._by_server = {}
-            for index, service in enumerate(self._services):
-                for server in service.servers:
-                    self._by_server.setdefault(server.rs.endpoint.address.packed, []).append(index)
-            self._indexed = self._running.config
+        if self._indexed is not self._running.config.virtual_servers:
+            self._index_servers()
         return sorted({index for address in addresses for index in self._by_server.get(address.packed, ())})
+
+    def _index_servers(self) -> None:
+        """Follow the virtual servers that have changed. Before the start there are none."""
+        blocks = self._running.config.virtual_servers[: len(self._services)]
+        if len(blocks) != len(self._indexed):
+            self._by_server = {}
+            self._indexed = ()
+        for index, (old, new) in enumerate(zip_longest(self._indexed, blocks)):
+            if old is new:
+                continue
+            for rs in old.real_servers if old else ():
+                address = rs.endpoint.address.packed
+                self._by_server[address].remove(index)
+                if not self._by_server[address]:
+                    del self._by_server[address]
+            for rs in new.real_servers:
+                self._by_server.setdefault(rs.endpoint.address.packed, []).append(index)
+        self._indexed = blocks

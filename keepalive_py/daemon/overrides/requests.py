@@ -221,13 +221,14 @@ class OverrideRequests:
 
     def _find_keys(self, service: str, server: str) -> list[Key]:
         """Return the keys of the overrides that are to be created."""
-        services = list(self._balancer.select(service).services(self._services))
-        if not services:
-            names = [vs_name(each.vs) for each in self._services[:MAX_CHOICES]]
-            names += [known.vs.name for known in self._services[:MAX_CHOICES] if known.vs.name]
-            raise not_found("virtual server", service, names)
-        keys = _matching_keys(self._narrow(services, [server]), server)
+        selector = self._balancer.select(service)
+        keys = _matching_keys(list(selector.services(self._narrow(self._services, [server]))), server)
         if not keys:
+            services = list(selector.services(self._services))
+            if not services:
+                names = [vs_name(each.vs) for each in self._services[:MAX_CHOICES]]
+                names += [known.vs.name for known in self._services[:MAX_CHOICES] if known.vs.name]
+                raise not_found("virtual server", service, names)
             names = [str(each.rs.endpoint) for service in services[:50] for each in service.servers]
             raise not_found("real server", server, names[:MAX_CHOICES])
         if not service and self._names is None:
@@ -242,7 +243,7 @@ class OverrideRequests:
         service_names = self._spellings(self._balancer.select(service))
         if self._names is None:
             service_names = service_names | {service} if service else {""}
-        server_names = {name for _, name in _matching_keys(services, server)}
+        server_names = {name for _, name in _matching_keys(self._narrow(services, [server]), server)}
         return [
             key
             for key in self._store.overrides.by_key
@@ -316,7 +317,7 @@ class OverrideRequests:
         after.by_key = {**self._store.overrides.by_key, **{override.key: override for override in new}}
         dataplane = self._balancer.writer.dataplane.name
         names_by_effect: dict[str, list[str]] = {}
-        for service in self._balancer.services:
+        for service in self._narrow(self._balancer.services, [override.server for override in new]):
             effect = broken_promise(new[0], service.vs, dataplane)  # all have the same action and weight
             if effect and any(after.of(service.vs, server) in new for server in _in_table(service)):
                 names_by_effect.setdefault(effect, []).append(vs_name(service.vs))
