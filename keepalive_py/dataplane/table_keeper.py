@@ -170,9 +170,13 @@ class KeptTable:
             if table.owner_flags or not keep_table:
                 table.remove()
 
+    def _is_known_intact(self) -> bool:
+        """The monitor tells that without the table's socket, and so without a thread."""
+        return self.kernel is not None and self.kernel.monitor is not None and self.kernel.is_intact()
+
     async def _repair(self) -> None:
         try:
-            if self._written is not None:
+            if self._written is not None and not self._is_known_intact():
                 await self.use(self._kind.repair)
         except (KeepaliveError, OSError):
             self._written = None

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 
-from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.model import Config, Forwarding, RealServer, Tunnel, VirtualServer
 from keepalive_py.dataplane import DPVS, NFTABLES
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.nftables.support import destination_refusal, service_refusal
@@ -49,13 +50,15 @@ def _servers_in(slot: Slot, servers: list[Destination], forwarder: str) -> list[
 
 def _samples(vs: VirtualServer) -> list[Destination]:
     """Return one server of each kind: those with the same family and settings get the same verdict."""
-    kinds = {
-        (rs.endpoint.family, (rs.forwarding, rs.weight, rs.uthreshold, rs.lthreshold, rs.tunnel)): rs.endpoint
-        for rs in vs.real_servers
-    }
+    # Neighbours are mostly alike, and comparing them is quicker than hashing each.
+    kinds = {kind: list(alike)[-1].endpoint for kind, alike in groupby(vs.real_servers, _kind_of)}
     if (sorry := vs.sorry_server) is not None:
-        kinds[sorry.endpoint.family, (sorry.forwarding, 1, 0, 0, sorry.tunnel)] = sorry.endpoint
+        kinds[sorry.endpoint.address.version, (sorry.forwarding, 1, 0, 0, sorry.tunnel)] = sorry.endpoint
     return [Destination(endpoint, *settings) for (_, settings), endpoint in kinds.items()]
+
+
+def _kind_of(rs: RealServer) -> tuple[int, tuple[Forwarding, int, int, int, Tunnel]]:
+    return rs.endpoint.address.version, (rs.forwarding, rs.weight, rs.uthreshold, rs.lthreshold, rs.tunnel)
 
 
 def _refusal(forwarder: str, service: Service, server: Destination | None) -> str:

@@ -355,6 +355,7 @@ class TableWriter:
         keys: set[ServiceKey] = set()
         batch: Table = {}
         refused = 0
+        sent_before = self.mirror.sent
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
         for part in self.desired(None):
@@ -371,7 +372,8 @@ class TableWriter:
             refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
             self.step_error_log.end_pass()
         self.refused = refused
-        self._changed = None
+        if not is_routine or self.mirror.sent != sent_before:
+            self._changed = None
         if refused:
             self.read_timer.start_retry()
         else:

@@ -7,22 +7,17 @@ a time, so that thousands of changes by another program do not delay VRRP advert
 from __future__ import annotations
 
 import asyncio
-import errno
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.errors import KernelError
-from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs import rtnetlink as wire
 from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry, LinkEntry
-from keepalive_py.kernel.links import ADDRESS_GROUPS, LINK_GROUP
+from keepalive_py.kernel.links import ADDRESS_GROUPS, LINK_GROUP, dump_messages
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 
 MAX_MESSAGES: Final = 200  # of one turn of the event loop; they take less than a millisecond
-MAX_DUMP_ATTEMPTS: Final = 5
-NLM_F_DUMP_INTR: Final = 0x10
 LINK_MESSAGES: Final = (wire.RTM_NEWLINK, wire.RTM_DELLINK)
 ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
 
@@ -147,7 +142,7 @@ class InterfaceTable:
         ignored = Changes()
         with NetlinkSocket(NETLINK_ROUTE) as channel:
             for kind in (wire.RTM_GETLINK, wire.RTM_GETADDR):
-                for message in _dump(channel, kind):
+                for message in dump_messages(channel, kind):
                     self._apply(message, ignored)
 
     def _apply(self, message: Message, changes: Changes) -> None:
@@ -181,20 +176,3 @@ class InterfaceTable:
         elif self.drop_address(place_of(entry)):
             changes.deleted.append(DeletedAddress(name, entry, message.port))
         changes.links.add(name)
-
-
-def _dump(channel: NetlinkSocket, kind: int) -> list[Message]:
-    """Read all links or addresses; again if they changed meanwhile. Raises KernelError."""
-    for _ in range(MAX_DUMP_ATTEMPTS):
-        sequence = channel.reserve(1)
-        channel.send(wire.encode_dump(kind, sequence=sequence))
-        messages: list[Message] = []
-        interrupted = False
-        for message in channel.answers(sequence, sequence):
-            interrupted = interrupted or bool(message.flags & NLM_F_DUMP_INTR)
-            if message.type in (netlink.NLMSG_DONE, netlink.NLMSG_ERROR):
-                break
-            messages.append(message._replace(payload=memoryview(bytes(message.payload))))
-        if not interrupted:
-            return messages
-    raise KernelError("read the links and addresses", errno.EINTR, "they change all the time")

@@ -1,11 +1,11 @@
 """Links, addresses and neighbours of this host, through pyroute2.
 
 pyroute2's `IPRoute` runs an event loop of its own for every request, which Python does not allow in a
-thread whose event loop is running. Its asynchronous twin decodes on our loop: a host with 1,000 virtual
-addresses would stop for 50 ms each time they are read. So `Rtnetlink` has a worker thread, and coroutines
+thread whose event loop is running. Its asynchronous twin decodes on our loop, which would stop while a
+long list is read. So `Rtnetlink` has a worker thread, and coroutines
 call `run`. The worker stays in the network namespace of the thread that called `run` first.
 
-Only the addition and removal of addresses has a codec of its own (see `kernel.codecs.rtnetlink`).
+Only addresses have a codec of their own (see `kernel.codecs.rtnetlink`).
 """
 
 from __future__ import annotations
@@ -17,11 +17,9 @@ import functools
 import os
 import re
 import select
-import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, Protocol, TypeVar
 
 from keepalive_py.errors import FeatureMissing, KernelError, WireError
@@ -29,11 +27,14 @@ from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import (
     IFF_NOARP,
+    RTM_GETADDR,
     RTM_NEWADDR,
     AddressChange,
     Place,
+    decode_address,
     decode_place,
     encode_change,
+    encode_dump,
 )
 from keepalive_py.kernel.listeners import addresses_using
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket, ReceiveOverflow
@@ -48,7 +49,6 @@ T = TypeVar("T")
 
 LINK_GROUP: Final = 0x1  # RTMGRP_LINK, linux/rtnetlink.h
 ADDRESS_GROUPS: Final = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR
-IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 IFF_UP: Final = 0x1
 ARPHRD_ETHER: Final = 1
 NUD_FAILED: Final = 0x20
@@ -56,6 +56,7 @@ NUD_REACHED: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80  # reachable, stale, delay
 IFA_PROTO_SINCE: Final = (5, 18)
 
 MAX_DUMP_ATTEMPTS: Final = 5
+NLM_F_DUMP_INTR: Final = 0x10
 MAX_BATCH: Final = 128  # messages of one send, so that their answers fit into the receive queue
 ANNOUNCEMENT_TIMEOUT: Final = 0.1  # s; an idle kernel announces a new IPv6 address after 1 ms
 
@@ -133,8 +134,15 @@ class Rtnetlink:
 
     def addresses(self) -> list[InterfaceAddress]:
         """Return the IPv4 and IPv6 addresses of all interfaces."""
-        messages = _dump("read the addresses", lambda route: route.get_addr())
-        return [_interface_address(message) for message in messages if message["family"] in IP_FAMILIES]
+        try:
+            with NetlinkSocket(NETLINK_ROUTE) as channel:
+                messages = dump_messages(channel, RTM_GETADDR)
+        except ReceiveOverflow:
+            raise KernelError("read the addresses", errno.ENOBUFS) from None
+        entries = filter(None, (decode_address(message.payload) for message in messages))
+        return [
+            InterfaceAddress(entry.address, entry.length, entry.ifindex, entry.proto) for entry in entries
+        ]
 
     def addresses_using(self, port: int) -> set[Address]:
         """Return the addresses of this host that have a TCP socket with this port at either end."""
@@ -270,11 +278,23 @@ def _link(message: Any) -> Link:
     )
 
 
-def _interface_address(message: Any) -> InterfaceAddress:
-    """Prefer IFA_LOCAL: on a point-to-point link IFA_ADDRESS is the address of the peer."""
-    address = message.get_attr("IFA_LOCAL") or message.get_attr("IFA_ADDRESS")
-    proto = message.get_attr("IFA_PROTO") or 0
-    return InterfaceAddress(ip_address(address), message["prefixlen"], message["index"], proto)
+def dump_messages(channel: NetlinkSocket, kind: int) -> list[Message]:
+    """Read all links or addresses; again if they changed meanwhile. Raises KernelError."""
+    for _ in range(MAX_DUMP_ATTEMPTS):
+        sequence = channel.reserve(1)
+        channel.send(encode_dump(kind, sequence=sequence))
+        messages: list[Message] = []
+        interrupted = False
+        for message in channel.answers(sequence, sequence):
+            interrupted = interrupted or bool(message.flags & NLM_F_DUMP_INTR)
+            if message.type in (netlink.NLMSG_DONE, netlink.NLMSG_ERROR):
+                if number := netlink.outcome(message).errno:
+                    raise KernelError("read the links and addresses", number)
+                break
+            messages.append(message._replace(payload=memoryview(bytes(message.payload))))
+        if not interrupted:
+            return messages
+    raise KernelError("read the links and addresses", errno.EINTR, "they change all the time")
 
 
 def execute_changes(channel: NetlinkSocket, changes: Sequence[AddressChange]) -> dict[int, int]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py.dataclasses import replace
+from keepalive_py.net import Address
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -32,17 +33,29 @@ def apply(steps: Iterable[Step], table: Table) -> Table:
     draft = _Draft(table)
     for step in steps:
         APPLY[type(step)](draft, step)
-    return draft.table
+    return draft.finish()
 
 
 class _Draft:
     """A new table; each entry is copied before its first change."""
 
-    __slots__ = ("copied", "table")
+    __slots__ = ("copied", "local", "table")
 
     def __init__(self, table: Table) -> None:
         self.table: Table = dict(table)
         self.copied: set[ServiceKey] = set()
+        # The local addresses of the services whose addresses change. An entry would sort them at each step.
+        self.local: dict[ServiceKey, set[Address]] = {}
+
+    def finish(self) -> Table:
+        for key, addresses in self.local.items():
+            self.table[key] = replace(self.table[key], local_addresses=tuple(addresses))
+        return self.table
+
+    def local_addresses(self, key: ServiceKey) -> set[Address]:
+        if key not in self.local:
+            self.local[key] = set(self.entry(key).local_addresses)
+        return self.local[key]
 
     def entry(self, key: ServiceKey) -> ServiceEntry:
         entry = self.table[key]
@@ -63,6 +76,7 @@ class _Draft:
     def delete_service(self, step: DeleteService) -> None:
         self.table.pop(step.key, None)
         self.copied.discard(step.key)
+        self.local.pop(step.key, None)
 
     def put_destination(self, step: AddDestination | EditDestination) -> None:
         self.entry(step.key).destinations[step.destination.endpoint] = step.destination
@@ -71,19 +85,16 @@ class _Draft:
         self.entry(step.key).destinations.pop(step.endpoint, None)
 
     def add_local_address(self, step: AddLocalAddress) -> None:
-        entry = self.entry(step.key)
-        if step.address not in entry.local_addresses:
-            addresses, interfaces = (*entry.local_addresses, step.address), entry.interfaces
-            if step.interface:
-                interfaces = {**interfaces, step.address: step.interface}
-            self.table[step.key] = ServiceEntry(
-                entry.service, entry.destinations, addresses, interfaces, entry.fwmark_ranges
+        addresses = self.local_addresses(step.key)
+        if step.interface and step.address not in addresses:
+            entry = self.table[step.key]
+            self.table[step.key] = replace(
+                entry, interfaces={**entry.interfaces, step.address: step.interface}
             )
+        addresses.add(step.address)
 
     def delete_local_address(self, step: DeleteLocalAddress) -> None:
-        entry = self.entry(step.key)
-        remaining = tuple(address for address in entry.local_addresses if address != step.address)
-        self.table[step.key] = replace(entry, local_addresses=remaining)
+        self.local_addresses(step.key).discard(step.address)
 
     def set_fwmark_ranges(self, step: SetFwmarkRanges) -> None:
         self.table[step.key] = replace(self.entry(step.key), fwmark_ranges=step.ranges)

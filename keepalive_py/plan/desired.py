@@ -38,7 +38,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.model import Config, Forwarding, GroupMember, SchedulerFlag, VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.decision import Decision
-from keepalive_py.net import Address, AddressRange, Endpoint, Family, family_of
+from keepalive_py.net import Address, AddressRange, Endpoint, Family, Protocol, family_of
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import (
     NO_OPTIONS,
@@ -59,6 +59,8 @@ HOST_NETMASK: Final = MappingProxyType({Family.INET: 0xFFFFFFFF, Family.INET6: 1
 OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 LocalAddresses = dict[Address, str]  # address: interface or ""
+# The scheduler and its flags; timeout, granularity and engine of persistence.
+Scheduling = tuple[str, SchedulerFlag, int, IPv4Address | int | None, str | None]
 
 
 class Slot(NamedTuple):
@@ -139,15 +141,21 @@ def slots(vs: VirtualServer, config: Config, marks: FwmarkAllocation = NO_MARKS)
     """Yield the services of one virtual server: addresses in file order, then firewall marks. Without
     `marks` each address of a group is a service."""
     if vs.endpoint is not None:
-        yield Slot(_by_address(vs, vs.endpoint), None, vs.has_nat64)
+        yield _single_slot(vs.protocol, vs.endpoint, _scheduling_of(vs), vs.has_nat64)
     elif vs.fwmark is not None:
         yield Slot(_by_mark(vs, vs.fwmark, vs.family), None)
     elif vs.group is not None:
         by_mark = marks.of_group(vs.group, vs.protocol)
         if by_mark:
-            yield from (Slot(_service(vs, key), 0) for key in by_mark)
+            yield from (Slot(_service(_scheduling_of(vs), key), 0) for key in by_mark)
         else:
             yield from _group_slots(vs, config.groups[vs.group].members)
+
+
+@lru_cache(maxsize=8192)
+def _single_slot(protocol: Protocol, endpoint: Endpoint, scheduling: Scheduling, is_nat64: bool) -> Slot:
+    """A reload asks twenty times for each virtual server. Tables are also quicker with identical keys."""
+    return Slot(_service(scheduling, ServiceKey(endpoint.family, protocol, endpoint)), None, is_nat64)
 
 
 def _group_slots(vs: VirtualServer, members: Sequence[GroupMember]) -> Iterator[Slot]:
@@ -162,27 +170,25 @@ def _group_slots(vs: VirtualServer, members: Sequence[GroupMember]) -> Iterator[
 
 
 def _by_address(vs: VirtualServer, endpoint: Endpoint) -> Service:
-    return _service(vs, ServiceKey(endpoint.family, vs.protocol, endpoint))
+    return _service(_scheduling_of(vs), ServiceKey(endpoint.family, vs.protocol, endpoint))
 
 
 def _by_mark(vs: VirtualServer, mark: int, family: Family) -> Service:
-    return _service(vs, ServiceKey(family, fwmark=mark))
+    return _service(_scheduling_of(vs), ServiceKey(family, fwmark=mark))
 
 
-def _service(vs: VirtualServer, key: ServiceKey) -> Service:
-    return Service(
-        key=key,
-        scheduler=vs.scheduler,
-        flags=vs.scheduler_flags,
-        persistence_timeout=vs.persistence_timeout,
-        netmask=_netmask(vs, key.family),
-        persistence_engine=vs.persistence_engine if vs.persistence_timeout else None,
-    )
+def _scheduling_of(vs: VirtualServer) -> Scheduling:
+    engine = vs.persistence_engine if vs.persistence_timeout else None
+    return vs.scheduler, vs.scheduler_flags, vs.persistence_timeout, vs.persistence_netmask, engine
 
 
-def _netmask(vs: VirtualServer, family: Family) -> int:
+def _service(scheduling: Scheduling, key: ServiceKey) -> Service:
+    scheduler, flags, timeout, mask, engine = scheduling
+    return Service(key, scheduler, flags, timeout, _netmask(mask, key.family), engine)
+
+
+def _netmask(mask: IPv4Address | int | None, family: Family) -> int:
     """Return persistence_granularity if it is for this family: a mask for IPv4, a prefix length for IPv6."""
-    mask = vs.persistence_netmask
     if isinstance(mask, IPv4Address):
         return int(mask) if family is Family.INET else HOST_NETMASK[family]
     return mask if mask is not None and family is Family.INET6 else HOST_NETMASK[family]
@@ -271,15 +277,18 @@ def _entry(
     table: Table, service: Service, local: LocalAddresses, family: Family, ranges: tuple[FwmarkRange, ...]
 ) -> ServiceEntry:
     """Return the service's entry in `table`, after adding it and the local addresses of that family."""
-    entry = table.setdefault(service.key, ServiceEntry(service, fwmark_ranges=ranges))
-    addresses = [address for address in local if family_of(address) is family]
-    if addresses:
-        interfaces = {address: local[address] for address in addresses if local[address]}
-        entry = table[service.key] = replace(
+    addresses = tuple(address for address in local if family_of(address) is family)
+    interfaces = {address: name for address, name in local.items() if name and family_of(address) is family}
+    entry = table.get(service.key)
+    if entry is None:
+        entry = ServiceEntry(service, {}, addresses, interfaces, ranges)
+    elif addresses:
+        entry = replace(
             entry,
             local_addresses=(*entry.local_addresses, *addresses),
             interfaces={**entry.interfaces, **interfaces},
         )
+    table[service.key] = entry
     return entry
 
 

@@ -47,12 +47,20 @@ def maglev(names: tuple[bytes, ...], weights: tuple[int, ...], size: int) -> tup
     positions = [int.from_bytes(digest[:8]) % size for digest in digests]
     strides = [int.from_bytes(digest[8:16]) % (size - 1) + 1 for digest in digests]
     slots: dict[int, int] = {}
-    for turn in islice(_take_turns([weights[server] for server in order], 0), size):
+    for turn in _first_turns(tuple(weights[server] for server in order), size):
         server = order[turn]
-        while positions[server] in slots:
-            positions[server] = (positions[server] + strides[server]) % size
-        slots[positions[server]] = server
+        position = positions[server]
+        stride = strides[server]
+        while position in slots:
+            position = (position + stride) % size
+        slots[position] = server
+        positions[server] = (position + stride) % size
     return tuple(slots.items())
+
+
+@lru_cache(maxsize=16)
+def _first_turns(weights: tuple[int, ...], count: int) -> tuple[int, ...]:
+    return tuple(islice(_take_turns(weights, 0), count))
 
 
 def _take_turns(weights: Sequence[int], first: float) -> Iterator[int]:

@@ -7,6 +7,7 @@ are added. It has no counters, so tables can be compared.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, SchedulerFlag, Tunnel
@@ -152,8 +153,14 @@ class ServiceEntry:
 
     def __post_init__(self) -> None:
         if len(self.local_addresses) > 1:
-            distinct = {(address.version, int(address)): address for address in self.local_addresses}
-            object.__setattr__(self, "local_addresses", tuple(map(distinct.__getitem__, sorted(distinct))))
+            object.__setattr__(self, "local_addresses", _in_order(tuple(self.local_addresses)))
+
+
+@lru_cache(maxsize=64)
+def _in_order(addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+    """Thousands of services can have the same addresses."""
+    distinct = {(address.version, int(address)): address for address in addresses}
+    return tuple(map(distinct.__getitem__, sorted(distinct)))
 
 
 Table = dict[ServiceKey, ServiceEntry]

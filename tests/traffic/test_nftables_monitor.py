@@ -2,15 +2,18 @@
 
 import contextlib
 import socket
+from ipaddress import ip_address
 
 import pytest
 from lab.chain import Chain as Network
 
+from keepalive_py.dataplane.fullnat.snat_table import SnatTable
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.nft_socket import NftablesMonitor
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Family
+from keepalive_py.plan.table import ServiceKey
 
 
 class CountingTable(NamedTable):
@@ -96,3 +99,20 @@ def test_lost_notifications_count_for_all_tables(tables):
         duplicate.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
     stranger.keep(with_members(*range(1000)))
     assert not second.is_intact()
+
+
+async def test_the_local_addresses_are_read_again_only_after_a_change(tables, namespace):
+    key = ServiceKey(Family.INET, fwmark=1)
+    with (
+        contextlib.closing(SnatTable(namespace)) as table,
+        contextlib.closing(SnatTable(namespace)) as stranger,
+    ):
+        tables[0].monitor.watch(table)
+        for writer, last in ((table, 1), (table, 2), (stranger, 3)):
+            pool = (ip_address(f"10.200.0.{last}"),)
+            await writer.change(await writer.read(), {key: pool})
+            reading = await table.read()
+            assert reading.addresses(key) == pool
+            assert await table.read() is reading
+        stranger.remove()
+        assert not (await table.read()).services

@@ -17,7 +17,7 @@ import contextlib
 import errno
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
@@ -52,6 +52,14 @@ BATCH_SIZE: Final = 256  # steps between two turns of the event loop
 UNWATCHED_SIZE: Final = 4096  # steps whose notifications would take the kernel longer than they do
 
 
+class Combined(NamedTuple):
+    """A service of the inner dataplane, its local addresses, and the entry that has both."""
+
+    inner: ServiceEntry
+    addresses: tuple[Address, ...]
+    entry: ServiceEntry
+
+
 class SnatDataplane(Layer):
     """A Dataplane: `inner`, which has NAT, with local addresses."""
 
@@ -67,6 +75,7 @@ class SnatDataplane(Layer):
         # Services with FULLNAT destinations that we wrote. IPVS returns these as NAT, and nf_tables does not
         # have the service if its local addresses were refused.
         self._fullnat_services: set[ServiceKey] = set()
+        self._combined: dict[ServiceKey, Combined] = {}  # of the last reading
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: Callable[[], None] = lambda: None  # it may have hit other tables, too
         self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
@@ -137,13 +146,19 @@ class SnatDataplane(Layer):
             self._contents = await self._read_contents()
             lacking = self._sysctls.prepare({key.family for key in self._contents.services})
         time_slice = TimeSlice()
+        combined = {}
         for key in self._fullnat_services.union(self._contents.services):
             if key in table:
                 # Addresses are useless without the settings they need. They are returned as missing, so that
                 # they are added again, and the refusal names the setting.
                 addresses = () if key.family in lacking else self._contents.addresses(key)
-                table[key] = _as_fullnat(table[key], addresses)
+                known = self._combined.get(key)
+                if known is None or known.inner is not table[key] or known.addresses != addresses:
+                    known = Combined(table[key], addresses, _as_fullnat(table[key], addresses))
+                combined[key] = known
+                table[key] = known.entry
             await time_slice.checkpoint()
+        self._combined = combined
         return table
 
     def services_in_rules(self) -> Collection[ServiceKey]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final
 
@@ -25,6 +25,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS, Kind, kind_of
 from keepalive_py.kernel.codecs.nft_objects import SLOT, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
+from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import FULLNAT_TABLE, Hooks
 from keepalive_py.net import Address, Family, family_of
@@ -57,15 +58,15 @@ class Contents:
     def pools_after(self, steps: Iterable[LocalStep], added: Iterable[ServiceKey] = ()) -> Pools:
         """Return the pools of the services with sorted addresses, so that equal pools are shared. Services
         that are `added` begin without addresses, although a saved ruleset may have some for them."""
-        pools: dict[ServiceKey, list[Address]] = {key: [] for key in added if key in self.services}
+        pools: dict[ServiceKey, set[Address]] = {key: set() for key in added if key in self.services}
         for step in steps:
             pool = pools.get(step.key)
             if pool is None:
-                pool = pools[step.key] = list(self.addresses(step.key))
-            if step.address in pool:
-                pool.remove(step.address)
+                pool = pools[step.key] = set(self.addresses(step.key))
             if isinstance(step, AddLocalAddress):
-                pool.append(step.address)
+                pool.add(step.address)
+            else:
+                pool.discard(step.address)
         return {key: tuple(sorted(pool, key=int)) for key, pool in pools.items()}
 
 
@@ -78,8 +79,22 @@ class SnatTable(NamedTable):
 
     def __init__(self, namespace: str | None = None) -> None:
         super().__init__(FULLNAT_TABLE, namespace)
+        self._last_reading: tuple[ChangeCount, Contents] | None = None  # until our next transaction
+
+    def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
+        self._last_reading = None
+        super().transact(messages, commit=commit)
 
     async def read(self) -> Contents:
+        """Ask the kernel only after a change: it lists the chains of all tables, which can be thousands."""
+        if self.monitor is None:
+            return await self._read()
+        changes = self.foreign_changes()
+        if self._last_reading is None or self._last_reading[0] != changes:
+            self._last_reading = changes, await self._read()
+        return self._last_reading[1]
+
+    async def _read(self) -> Contents:
         chains, time_slice = self.lookups(), TimeSlice()
         maps = chains.pop(SOURCE, [])
         contents = Contents(frozenset(MAPS[name] for name in maps if name in MAPS))

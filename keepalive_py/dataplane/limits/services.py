@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
@@ -39,7 +38,8 @@ class LimitedService(NamedTuple):
 
     def rule_inputs(self) -> object:
         """Return all that its rules follow from. Of the real servers, only their methods count."""
-        return replace(self.vs, real_servers=()), self.number, self.keys, self.is_tracked, self.is_proxied
+        limits = (self.vs.max_connections, self.vs.max_connection_rate)
+        return limits, self.number, self.keys, self.is_tracked, self.is_proxied
 
     def has(self, protocol: Protocol) -> bool:
         return any(key.protocol in (protocol, None) for key in self.keys)

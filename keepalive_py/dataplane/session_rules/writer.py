@@ -73,6 +73,7 @@ class RuleWriter:
         self._limits: Mapping[ServiceKey, int] = {}  # that the wanted table of timeouts has
         self._checked: Targets = {}  # likewise
         self._wanted: dict[str, Objects] = {}
+        self._usual_timeouts = NOTHING  # that table without limits and checks
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
         names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
@@ -140,6 +141,7 @@ class RuleWriter:
 
         if self._settings != (needs, timeouts, tcp):
             self._wanted = await self._in_namespace(build)
+            self._usual_timeouts = self._wanted.get(TIMEOUTS, NOTHING)
             self._settings, self._generation = (needs, timeouts, tcp), None
             self._limits = {}
             self._checked = {}
@@ -149,9 +151,10 @@ class RuleWriter:
         is_new = (limits, checked) != (self._limits, self._checked)
         if is_new and self._settings is not None and TIMEOUTS in self._wanted:
             needs, timeouts, tcp = self._settings
-            self._wanted[TIMEOUTS] = await asyncio.to_thread(
-                lambda: with_checks(needs.timeout_table(timeouts, tcp, limits), checked, needs.local, tcp)
-            )
+            base = self._usual_timeouts
+            if limits:
+                base = await asyncio.to_thread(needs.timeout_table, timeouts, tcp, limits)
+            self._wanted[TIMEOUTS] = await asyncio.to_thread(with_checks, base, checked, needs.local, tcp)
             self._limits = limits
             self._checked = checked
 

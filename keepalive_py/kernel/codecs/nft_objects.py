@@ -120,9 +120,11 @@ class TableCodec:
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
         """Encode the difference. A set or a hook does not change while it has the same name."""
+        added = dict(new.elements)
         for name, elements in old.elements.items():
-            kept = new.elements.get(name, {})
-            yield from self.delete_elements(name, [key for key in elements if kept.get(key) != elements[key]])
+            if name in added:
+                elements, added[name] = _without_common(elements, added[name])
+            yield from self.delete_elements(name, elements)
         yield from self._ranges(nft.DELETE_ELEMENT, old, new)
         for name, chain in old.chains.items():
             if new.chains.get(name) != chain:
@@ -135,11 +137,11 @@ class TableCodec:
             yield self._message(
                 nft.DELETE_OBJECT, nft.OBJECT(name=name, type=rule.OBJECT_TIMEOUTS), NLM_F_ACK
             )
-        yield from self._additions(old, new)
+        yield from self._additions(old, new, added)
         yield from self._ranges(nft.NEW_ELEMENT, new, old)
 
-    def _additions(self, old: Objects, new: Objects) -> Iterator[bytes]:
-        later = dict(new.elements)
+    def _additions(self, old: Objects, new: Objects, added: dict[str, Elements]) -> Iterator[bytes]:
+        later = dict(added)
         for name in new.timeouts.keys() - old.timeouts.keys():
             yield self._message(nft.NEW_OBJECT, _encode_timeouts(name, new.timeouts[name]))
         for name in new.flowtables.keys() - old.flowtables.keys():
@@ -149,7 +151,8 @@ class TableCodec:
             if name not in old.sets:
                 yield self._message(nft.NEW_SET, nft.SET(name=name + self.suffix) + _encode_set(definition))
                 if definition.flags & SET_ANONYMOUS:
-                    yield from self.add_elements(name, later.pop(name))
+                    del later[name]
+                    yield from self.add_elements(name, new.elements[name])
         for name, chain in new.chains.items():
             if name not in old.chains:
                 yield self._message(nft.NEW_CHAIN, nft.CHAIN(name=name) + _encode_hook(chain.hook))
@@ -160,8 +163,6 @@ class TableCodec:
                 body = nft.RULE(chain=name, expressions=expressions, userdata=_comment(digest(each)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
         for name, elements in later.items():
-            if known := old.elements.get(name):
-                elements = {key: content for key, content in elements.items() if known.get(key) != content}
             yield from self.add_elements(name, elements)
 
     def _ranges(self, kind: int, having: Objects, lacking: Objects) -> Iterator[bytes]:
@@ -221,6 +222,21 @@ class TableCodec:
 
     def _message(self, kind: int, body: bytes = b"", flags: int = CREATE) -> bytes:
         return nft.message(kind, flags, self._table + body, self._family)
+
+
+def _without_common(old: Elements, new: Elements) -> tuple[Elements, Elements]:
+    """Return the elements that go and those that come. Each keep their order, which intervals need."""
+    if old is new:
+        return {}, {}
+    differing = {key for key, _ in old.items() ^ new.items()}
+
+    def part_of(elements: Elements) -> Elements:
+        keys = [key for key in differing if key in elements]
+        if len(keys) > 1:
+            keys = [key for key in elements if key in differing]
+        return {key: elements[key] for key in keys}
+
+    return part_of(old), part_of(new)
 
 
 def digest(expressions: bytes) -> str:

@@ -1,8 +1,9 @@
 """The rtnetlink messages of addresses, and notifications of links. Pure.
 
-`kernel.links` uses pyroute2 for links, addresses and neighbours. This codec exists for two bulk paths:
+`kernel.links` uses pyroute2 for links and neighbours. This codec exists for two bulk paths:
 
-- to move virtual addresses by the hundred: 1,000 take 16 ms of CPU time, and 300 to 495 ms with pyroute2;
+- to read and move virtual addresses by the hundred: moving 1,000 takes 16 ms of CPU time, and 300 to 495 ms
+  with pyroute2;
 - to follow links and addresses on the event loop of VRRP: a notification takes 3 µs, and 100 to 650 µs with
   pyroute2, so that the addresses of another program would delay adverts.
 

@@ -16,6 +16,7 @@ async def test_only_a_failed_repair_wakes_the_owner_and_lets_it_write_the_same_t
     keeper = Mock()
     owner = Mock()
     kind = Mock(repair=Mock(side_effect=error))
+    kind.return_value.is_intact.return_value = False
     table = KeptTable(keeper, "ours", owner, kind=kind)
     await table.write(WANTED)
     _name, repair, _every = keeper.add.call_args.args
