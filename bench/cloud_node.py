@@ -3,7 +3,8 @@
     clients 10.1.0.2 --- node --- servers: all of 10.64.0.0/12
 
 Server R of each service is in rack R, the network 10.(64+R).0.0/16. Half of the services have a TCP check
-every 5 s, and half an HTTP check every 10 s. Run as a program, this file is the servers.
+every 5 s, and half an HTTP check every 10 s. BIRD announces the addresses to another BIRD beside the clients.
+Run as a program, this file is the servers.
 """
 
 from __future__ import annotations
@@ -23,8 +24,12 @@ from typing import Final
 import isolated  # noqa: F401  (for the tools of the tests)
 from lab.name_servers import DNS_PORT, NAME, ScriptedNameServer
 
+from keepalive_py.announcer.render import Switch
+from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.lab.cluster import rendered
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.namespace import Namespace, link
+from keepalive_py.lab.routing import BirdProcess
 from keepalive_py.lab.waiting import eventually
 
 RACKS: Final = 10
@@ -32,9 +37,14 @@ PORT: Final = 8080
 POOL: Final = 7  # the service whose servers come from DNS
 GUARDED: Final = 5  # services with an access list
 MAX_LIMITED: Final = 1400  # services; release 0.6.0 cannot write the limits of many more
+HELD: Final = 30_000  # established connections
+MAX_HELD: Final = 150  # of one service on average, well below its limit
+HOLD: Final = b"H"  # asks a server to forget the connection
+TCP_REPAIR: Final = 19  # a socket with it closes without a packet
 CLIENT_RATE: Final = 200  # a second
 CLIENT_PATIENCE: Final = 5.0  # s
 PATIENCE: Final = 600.0  # s for the node
+CALM_TIME: Final = 30  # s
 SETTINGS: Final = """
 global_defs {
     lvs_move_flows
@@ -54,7 +64,15 @@ toa {
 }
 bgp_announcer {
     prefix 198.18.0.0/16
-    state_directory %s
+    state_directory %(home)s/state
+    routing_daemon bird %(home)s/bird.ctl
+    local_as 65101
+    router_id 10.1.0.1
+    peer switch {
+        address 10.1.0.2
+        local 10.1.0.1
+        remote_as 65000
+    }
 }
 """
 
@@ -85,20 +103,23 @@ class CloudNode(contextlib.ExitStack):
         super().__init__()
         self.services = services
         self.weight = 1
+        self._chance = random.Random(0)
         self._has_checks = has_checks
         self._client = self.enter_context(contextlib.closing(Namespace("client")))
         self.host = self.enter_context(contextlib.closing(Namespace("node")))
         self._servers = self.enter_context(contextlib.closing(Namespace("servers")))
         self._names = ScriptedNameServer()
         self.daemon = QuietDaemon(self.host, directory)
+        self._settings = SETTINGS % {"home": directory}
 
     def start(self, program: str, dataplane: str) -> None:
-        """Return when all addresses are announced."""
+        """Return when all addresses are announced, and all tables written."""
         self._wire()
         servers = self._servers.call(subprocess.Popen, [sys.executable, __file__])
         self.callback(servers.wait)
         self.callback(servers.kill)
-        self.publish(RACKS)
+        self._start_routers()
+        self._names.zone = [f"{NAME}. 0 A {server_of(POOL, rack)}" for rack in range(RACKS)]
         self.host.run(self._names.start(DNS_PORT))
         self.write()
         state = str(self.daemon.directory / "state")
@@ -107,8 +128,47 @@ class CloudNode(contextlib.ExitStack):
         self.daemon.start()
         self.callback(self.daemon.kill)
         eventually(self._is_announced, within=PATIENCE, every=1, what=self.daemon.tail)
+        self.wait_until_calm()
+
+    def wait_until_calm(self) -> None:
+        """Wait until the main process has slept for much of a second, but not for more than CALM_TIME."""
+        for _ in range(CALM_TIME):
+            before = self._busy_time()
+            time.sleep(1)
+            if self._busy_time() - before < (0.7 if self._has_checks else 0.2):
+                return
+
+    def wait_until_healthy(self) -> None:
+        def is_healthy() -> bool:
+            status = self.daemon.status()
+            is_ejecting = any(problem["kind"] == "server_ejected" for problem in status["problems"])
+            return not is_ejecting and status["servers"]["alive"] == status["servers"]["total"]
+
+        eventually(is_healthy, within=PATIENCE, every=2, what="the return of all servers")
+        self.wait_until_calm()
+
+    def _busy_time(self) -> float:
+        """Return the seconds for which its threads have had a processor, or have waited for one."""
+        nanoseconds = 0
+        for path in Path(f"/proc/{self.daemon.pid}/task").glob("*/schedstat"):
+            with contextlib.suppress(OSError):
+                nanoseconds += int(path.read_text().split()[1])
+        return self.cpu_time() + nanoseconds / 1e9
+
+    def _start_routers(self) -> None:
+        text = self._settings + self._service(0)
+        home = self.daemon.directory
+        (home / "switch").mkdir()
+        for router in (
+            BirdProcess(self.host, home, rendered(text, "bird")),
+            BirdProcess(self._client, home / "switch", rendered(text, "bird", Switch("switch"))),
+        ):
+            router.start()
+            self.callback(router.kill)
 
     def _is_announced(self) -> bool:
+        if self.daemon.exit_status() is not None:
+            raise SystemExit(self.daemon.tail())
         addresses = self.host.output(["ip", "-o", "-4", "address", "show", "dev", "kavip"])
         return 2 * addresses.count("198.18.") >= self.services
 
@@ -125,8 +185,7 @@ class CloudNode(contextlib.ExitStack):
         self._servers.ip("route add local 10.64.0.0/12 dev lo")
 
     def write(self) -> None:
-        settings = SETTINGS % (self.daemon.directory / "state")
-        self.daemon.config.write_text(settings + "".join(map(self._service, range(self.services))))
+        self.daemon.config.write_text(self._settings + "".join(map(self._service, range(self.services))))
 
     def _service(self, number: int) -> str:
         lines = [f"name app-{number}", "protocol TCP", "lvs_sched wrr", "lvs_method FNAT"]
@@ -150,8 +209,23 @@ class CloudNode(contextlib.ExitStack):
         address, port = vip_of(number)
         return block(f"virtual_server {address} {port}", *lines)
 
-    def publish(self, racks: int) -> None:
-        self._names.zone = [f"{NAME}. 0 A {server_of(POOL, rack)}" for rack in range(racks)]
+    def publish(self, additional: int) -> None:
+        """Let DNS list so many servers beyond those in the racks."""
+        records = [f"{NAME}. 0 A {server_of(number, RACKS)}" for number in range(additional)]
+        self._names.zone = self._names.zone[:RACKS] + records
+
+    def hold_connections(self) -> None:
+        """Leave HELD connections in conntrack, and the round robins of the services at different servers."""
+
+        def connect() -> None:
+            for _ in range(min(HELD, MAX_HELD * self.services)):
+                with socket.create_connection(
+                    vip_of(self._chance.randrange(self.services)), PATIENCE
+                ) as client:
+                    client.send(HOLD)
+                    client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+
+        run_in(str(self._client.path), connect)
 
     @contextlib.contextmanager
     def silent_rack(self) -> Iterator[None]:
@@ -174,12 +248,11 @@ class CloudNode(contextlib.ExitStack):
         return asyncio.run_coroutine_threadsafe(self._send_clients(seconds), self._client.loop).result()
 
     async def _send_clients(self, seconds: float) -> int:
-        chance = random.Random(seconds)
         began = time.monotonic()
         visits = []
         for number in range(int(seconds * CLIENT_RATE)):
             await asyncio.sleep(began + number / CLIENT_RATE - time.monotonic())
-            visits.append(asyncio.create_task(is_served(chance.randrange(self.services))))
+            visits.append(asyncio.create_task(is_served(self._chance.randrange(self.services))))
         return (await asyncio.gather(*visits)).count(False)
 
 
@@ -208,7 +281,9 @@ def serve() -> None:
                 poll.register(peer, select.EPOLLIN)
                 continue
             with contextlib.suppress(OSError), peers.pop(descriptor) as peer:
-                if peer.recv(1000):
+                if (request := peer.recv(1000)) == HOLD:
+                    peer.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+                elif request:
                     peer.send(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n")
 
 

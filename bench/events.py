@@ -1,15 +1,17 @@
 """What the events of one service cost on a node with 200 and with 2,000 services, beside release 0.6.0.
 
-    python bench/events.py [--services 200 2000] [--runs 3] [--parts costs clients memory]
+    python bench/events.py [--services 200 2000] [--runs 3] [--parts costs clients checks memory]
     LIMIT=3000 tests/kernel/boot python bench/events.py --dataplane ipvs --services 100
 
 It needs root, the git history, and a machine with two idle processors. cloud_node.py describes the node.
-Each figure is the median of the runs.
+Each part starts each program once, and repeats its events --runs times. A figure goes to standard error as
+it comes. The table has the medians, and for lost clients the sums.
 
 costs    CPU time of an idle node without checks, and of each event beyond that. The longest answer to a
          trivial request during such events stands for the longest turn of the event loop.
-clients  Clients that are lost when a rack falls silent, and by `nft flush ruleset`; entries of the checks.
-memory   The daemon's memory in the middle and at the end of --minutes of events.
+clients  Clients that are lost when a rack falls silent, and by `nft flush ruleset`.
+checks   Clients that are lost in two minutes without a fault, and the entries of conntrack. It may not grow.
+memory   The daemon's memory at the start, in the middle and at the end of --minutes of events.
 """
 
 from __future__ import annotations
@@ -17,17 +19,19 @@ from __future__ import annotations
 import argparse
 import contextlib
 import itertools
+import os
 import socket
 import statistics
+import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from cloud_node import CLIENT_RATE, PATIENCE, RACKS, CloudNode, server_of
+from cloud_node import PATIENCE, CloudNode, server_of
 from isolated import isolate
 from releases.installation import Installation
 
@@ -35,11 +39,15 @@ from keepalive_py.lab.daemons import installed_program
 from keepalive_py.lab.waiting import eventually
 
 RELEASE: Final = "6e4e183"
-REPEATS: Final = 5  # of each event
+REPEATS: Final = 3  # of a small event in each run, because the routine work is larger than it
+MAX_ADDED: Final = 20  # servers from DNS
 EVENT_TIME: Final = 2.0  # s for the work that follows an event
 FAULT_TIME: Final = 15.0  # s
+CHECKS_TIME: Final = 120.0  # s for which the kernel usually keeps a closed connection
+LOST: Final = "clients lost"
 
 Figures = Iterator[tuple[str, float]]
+Event = Callable[[CloudNode, int], None]
 
 
 def change_weight(node: CloudNode, turn: int) -> None:
@@ -47,8 +55,8 @@ def change_weight(node: CloudNode, turn: int) -> None:
 
 
 def change_pool(node: CloudNode, turn: int) -> None:
-    """Add one server. After REPEATS of them, the additional ones leave."""
-    node.publish(RACKS + (turn + 1) % (REPEATS + 1))
+    """Add one server. After MAX_ADDED of them, the additional ones leave."""
+    node.publish((turn + 1) % (MAX_ADDED + 1))
 
 
 def reload_one_service(node: CloudNode, turn: int) -> None:
@@ -64,16 +72,16 @@ def reload_one_service(node: CloudNode, turn: int) -> None:
     )
 
 
-EVENTS: Final = {
+EVENTS: Final[dict[str, Event]] = {
     "a weight": change_weight,
     "one server from DNS": change_pool,
     "a reload of one service": reload_one_service,
 }
 
 
-def play_events(node: CloudNode, turn: int) -> None:
-    for event in EVENTS.values():
-        event(node, turn)
+def play_events(node: CloudNode, turns: Mapping[Event, Iterator[int]]) -> None:
+    for event, numbers in turns.items():
+        event(node, next(numbers))
         time.sleep(EVENT_TIME)
 
 
@@ -87,7 +95,8 @@ def time_request(node: CloudNode) -> float:
 
 
 def measure_costs(node: CloudNode, given: argparse.Namespace) -> Figures:
-    time.sleep(5 * EVENT_TIME)
+    node.hold_connections()
+    node.wait_until_calm()
     shares = []
     for _ in range(max(1, round(given.idle / EVENT_TIME))):
         before = node.cpu_time()
@@ -95,59 +104,76 @@ def measure_costs(node: CloudNode, given: argparse.Namespace) -> Figures:
         shares.append((node.cpu_time() - before) / EVENT_TIME)
     yield "idle, % of a processor", 100 * statistics.mean(shares)
     usual_share = statistics.median(shares)  # without the work of each minute, which few events meet
+    turns = {event: itertools.count() for event in EVENTS.values()}
     for title, event in EVENTS.items():
-        costs = []
-        for turn in range(REPEATS):
+        for _ in range(given.runs * (1 if event is reload_one_service else REPEATS)):
             began = time.monotonic()
             before = node.cpu_time()
-            event(node, turn)
-            time.sleep(EVENT_TIME)
-            costs.append(node.cpu_time() - before - usual_share * (time.monotonic() - began))
-        yield f"{title}, ms of CPU time", 1000 * statistics.median(costs)
-    longest = 0.0
-    with ThreadPoolExecutor(1) as operator:
-        events = operator.submit(play_events, node, REPEATS)
-        while not events.done():
-            longest = max(longest, time_request(node))
-            time.sleep(0.01)
-        events.result()
-    yield "longest answer, ms", 1000 * longest
+            event(node, next(turns[event]))
+            time.sleep(EVENT_TIME - 1)
+            node.wait_until_calm()
+            cost = node.cpu_time() - before - usual_share * (time.monotonic() - began)
+            yield f"{title}, ms of CPU time", 1000 * cost
+    for _ in range(given.runs):
+        longest = 0.0
+        with ThreadPoolExecutor(1) as operator:
+            events = operator.submit(play_events, node, turns)
+            while not events.done():
+                longest = max(longest, time_request(node))
+                time.sleep(0.01)
+            events.result()
+        yield "longest answer, ms", 1000 * longest
 
 
 def measure_clients(node: CloudNode, given: argparse.Namespace) -> Figures:
-    time.sleep(FAULT_TIME)
-    yield "entries of conntrack without clients", int(node.host.output(["conntrack", "--count"]))
     # Only in the node's namespace: the checks of the release would fill the table, and spoil the rest.
     node.host.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
-    yield "clients lost without a fault", node.count_lost_clients(node.services * RACKS / CLIENT_RATE)
-    with node.silent_rack():
-        before = node.cpu_time()
-        yield "clients lost by a silent rack", node.count_lost_clients(FAULT_TIME)
-        yield "a silent rack, ms of CPU time", 1000 * (node.cpu_time() - before)
-    time.sleep(FAULT_TIME)
-    node.host.output(["nft", "flush ruleset"])
-    yield "clients lost by a flush", node.count_lost_clients(FAULT_TIME)
+    node.hold_connections()
+    for _ in range(given.runs):
+        node.wait_until_healthy()
+        with node.silent_rack():
+            before = node.cpu_time()
+            yield f"{LOST} by a silent rack", node.count_lost_clients(FAULT_TIME)
+            yield "a silent rack, ms of CPU time", 1000 * (node.cpu_time() - before)
+    for _ in range(given.runs):
+        node.wait_until_healthy()
+        node.host.output(["nft", "flush ruleset"])
+        yield f"{LOST} by a flush", node.count_lost_clients(FAULT_TIME)
+
+
+def measure_checks(node: CloudNode, given: argparse.Namespace) -> Figures:
+    node.hold_connections()
+    yield f"{LOST} beside the checks", node.count_lost_clients(CHECKS_TIME)
+    yield "entries of conntrack", int(node.host.output(["conntrack", "--count"]))
+    yield "limit of conntrack", int(node.host.output(["sysctl", "-n", "net.netfilter.nf_conntrack_max"]))
 
 
 def measure_memory(node: CloudNode, given: argparse.Namespace) -> Figures:
     node.host.sysctl("net.netfilter.nf_conntrack_tcp_timeout_time_wait", 2)
-    turns = itertools.count()
+    node.hold_connections()
+    turns = {event: itertools.count() for event in EVENTS.values()}
+    yield "memory at the start, MB", node.memory()
     for title in ("memory in the middle, MB", "memory at the end, MB"):
         end = time.monotonic() + 60 * given.minutes / 2
         while time.monotonic() < end:
-            play_events(node, next(turns))
+            play_events(node, turns)
         yield title, node.memory()
 
 
-PARTS: Final = {"costs": measure_costs, "clients": measure_clients, "memory": measure_memory}
+PARTS: Final = {
+    "costs": measure_costs,
+    "clients": measure_clients,
+    "checks": measure_checks,
+    "memory": measure_memory,
+}
 
 
-def measure(part: str, services: int, program: str, given: argparse.Namespace) -> dict[str, float]:
+def measure(part: str, services: int, program: str, given: argparse.Namespace) -> Figures:
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         node = stack.enter_context(CloudNode(directory, services, has_checks=part != "costs"))
         node.start(program, given.dataplane)
-        return dict(PARTS[part](node, given))
+        yield from PARTS[part](node, given)
 
 
 def main() -> None:
@@ -167,12 +193,17 @@ def main() -> None:
         print(f"| services | | {' | '.join(programs)} |\n|--:|---|{'--:|' * len(programs)}")
         for part, services in itertools.product(given.parts, given.services):
             rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-            for _, name in itertools.product(range(given.runs), programs):
-                for title, figure in measure(part, services, programs[name], given).items():
+            for name, program in programs.items():
+                for title, figure in measure(part, services, program, given):
+                    load = os.getloadavg()[0]
+                    print(f"{name}, {services}: {title}: {figure:,.1f} (load {load:.1f})", file=sys.stderr)
                     rows[title][name].append(figure)
             for title, row in rows.items():
-                medians = " | ".join(f"{statistics.median(figures):,.1f}" for figures in row.values())
-                print(f"| {services:,} | {title} | {medians} |", flush=True)
+                totals = [
+                    sum(runs) if title.startswith(LOST) else statistics.median(runs) for runs in row.values()
+                ]
+                cells = " | ".join(f"{total:,.1f}" for total in totals)
+                print(f"| {services:,} | {title} | {cells} |", flush=True)
 
 
 if __name__ == "__main__":
