@@ -45,6 +45,7 @@ __all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "Started",
 # Seconds from one step to the next after the timeout: SIGTERM, SIGKILL, and SIGKILL again.
 KILL_SEQUENCE: Final = (2.0, 2.0, 10.0)
 CLOSE_TIMEOUT: Final = 1.0  # seconds, after SIGTERM and after SIGKILL
+FREQUENT_TIME: Final = 0.5  # seconds in which a frequent program runs twice
 SHELL: Final = "/bin/sh"
 USER_NEEDS: Final = "for which the daemon needs CAP_SETUID and CAP_SETGID"
 WRAPPER: Final = "chroot"
@@ -115,6 +116,8 @@ class Launcher:
         self._environment = script_environment()
         # Returns the script at the new target of its link, if it may run.
         self.follow_link: Callable[[Script], Script | None] = lambda script: None
+        self._recent: set[str] = set()  # programs that were launched
+        self._recent_until = 0.0
         self.kill_sequence = KILL_SEQUENCE
         self.running: set[Child] = set()
         self.stuck: set[Child] = set()  # SIGKILL had no effect, as in a call to a file system that hangs
@@ -142,12 +145,22 @@ class Launcher:
             target = (self.follow_link(script) if is_moved else None) or script
             return Spawned(self._start(target), target)
 
-        job = disk.start(program, spawn)
+        job = disk.start(program, spawn, lingers=self._note_launch(program))
         adopt = partial(self._adopt, job, script, timeout)
         if job.wait():
             return adopt(on_exit)
         late = LateStart(self._reactor, job, adopt, on_exit)
         return late
+
+    def _note_launch(self, program: str) -> bool:
+        """Return whether the program runs so often that its thread should stay."""
+        now = self._reactor.clock()
+        if now >= self._recent_until:
+            self._recent.clear()
+            self._recent_until = now + FREQUENT_TIME
+        is_frequent = program in self._recent
+        self._recent.add(program)
+        return is_frequent
 
     def _adopt(self, job: disk.Job[Spawned], script: Script, timeout: float, on_exit: OnExit) -> Child:
         try:
