@@ -183,9 +183,13 @@ class SnatDataplane(Layer):
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
-                with self._unwatched(len(batch)):
+                with self._unwatched(self._size_of(batch)):
                     refusals += await self._apply_batch(batch)
         return refusals
+
+    def _size_of(self, steps: Sequence[Step]) -> int:
+        """Return how many usual steps would cause as many notifications."""
+        return len(steps)
 
     def _unwatched(self, steps: int) -> contextlib.AbstractContextManager[None]:
         if steps < UNWATCHED_SIZE or self.monitor is None:

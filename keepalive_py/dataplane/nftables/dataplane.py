@@ -34,6 +34,7 @@ from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
+HASHING_STEPS: Final = 300  # usual steps write as many elements as the slots of a service that hashes
 SWEEP_PAUSE: Final = 4  # times as long as the last reading of all connections took
 PRUNE_SHARE: Final = 0.01  # of a processor, for deleting the counters of removed servers
 QUICK_PRUNE: Final = 0.02  # s of processor time that need no pause
@@ -61,6 +62,10 @@ class NftablesDataplane(SnatDataplane):
 
     async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
         return await self._nat.counters(is_exact=False)
+
+    def _size_of(self, steps: Sequence[Step]) -> int:
+        added = (step.service for step in steps if isinstance(step, AddService))
+        return len(steps) + HASHING_STEPS * sum(service.scheduler in support.HASHING for service in added)
 
     def before_each_change(self, prepare: Callable[[], bool]) -> None:
         """See `NfTables.prepare`. It is called in a thread."""
