@@ -39,7 +39,6 @@ from keepalive_py.lab.daemons import installed_program
 from keepalive_py.lab.waiting import eventually
 
 RELEASE: Final = "6e4e183"
-REPEATS: Final = 3  # of a small event in each run, because the routine work is larger than it
 MAX_ADDED: Final = 20  # servers from DNS
 EVENT_TIME: Final = 2.0  # s for the work that follows an event
 FAULT_TIME: Final = 15.0  # s
@@ -79,6 +78,14 @@ EVENTS: Final[dict[str, Event]] = {
 }
 
 
+# The events of one run, and the seconds after each. A single small one would vanish in the routine work.
+SERIES: Final[dict[Event, tuple[int, float]]] = {
+    change_weight: (20, 0.2),
+    change_pool: (6, 1.2),
+    reload_one_service: (1, 1.0),
+}
+
+
 def play_events(node: CloudNode, turns: Mapping[Event, Iterator[int]]) -> None:
     for event, numbers in turns.items():
         event(node, next(numbers))
@@ -103,17 +110,20 @@ def measure_costs(node: CloudNode, given: argparse.Namespace) -> Figures:
         time.sleep(EVENT_TIME)
         shares.append((node.cpu_time() - before) / EVENT_TIME)
     yield "idle, % of a processor", 100 * statistics.mean(shares)
-    usual_share = statistics.median(shares)  # without the work of each minute, which few events meet
+    # Without the busiest tenth: few events meet the work of each minute.
+    usual_share = statistics.mean(sorted(shares, reverse=True)[len(shares) // 10 :])
     turns = {event: itertools.count() for event in EVENTS.values()}
     for title, event in EVENTS.items():
-        for _ in range(given.runs * (1 if event is reload_one_service else REPEATS)):
+        count, pause = SERIES[event]
+        for _ in range(given.runs):
             began = time.monotonic()
             before = node.cpu_time()
-            event(node, next(turns[event]))
-            time.sleep(EVENT_TIME - 1)
+            for turn in itertools.islice(turns[event], count):
+                event(node, turn)
+                time.sleep(pause)
             node.wait_until_calm()
             cost = node.cpu_time() - before - usual_share * (time.monotonic() - began)
-            yield f"{title}, ms of CPU time", 1000 * cost
+            yield f"{title}, ms of CPU time", 1000 * cost / count
     for _ in range(given.runs):
         longest = 0.0
         with ThreadPoolExecutor(1) as operator:
