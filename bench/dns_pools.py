@@ -3,11 +3,17 @@
     python bench/dns_pools.py replace                             # dnsmasq
     python bench/dns_pools.py replace --name-server consul        # or coredns; conda-forge has both
     tests/kernel/boot python bench/dns_pools.py replace --dataplane ipvs
+    python bench/dns_pools.py replace --no-hook
+    python bench/dns_pools.py partial
     python bench/dns_pools.py rest
 
 It needs root. `replace` exchanges 20 servers, two at a time and then all at once, under 50 short requests a
 second and 40 long ones of 4 s. Both programs ask each second, and an old server closes its port 3 s after it
-has left DNS. The exit status is 1 if keepalive-py loses a connection.
+has left DNS. The exit status is 1 if keepalive-py loses a connection. With `--no-hook`, two or five servers
+at a time close their port 3 s before they leave DNS, and the service has `redispatch`.
+
+`partial` answers with a random 8 of 20 servers, and counts how many of 40 persistent clients change their
+server in 30 s, without and with a hold time. The exit status is 1 if one does in spite of `hold_time`.
 
 `rest` has 500 pools of 20 servers, and the same servers in a file as the control. It measures the processor
 time of the daemon, and then the time from an answer with a new server until that has passed its check and has
@@ -31,12 +37,15 @@ from pathlib import Path
 from isolated import isolate
 from lab.chain import PORT, VIP
 from lab.dns_farm import NEW, OLD, DnsFarm, service
-from lab.name_servers import DNS_PORT, NAME, Consul, CoreDns, Dnsmasq
+from lab.dns_orders import server_of
+from lab.name_servers import DNS_PORT, NAME, NAME_SERVERS, Dnsmasq, ScriptedNameServer
 
 from keepalive_py.lab.waiting import equal, eventually
 
-NAME_SERVERS = {"dnsmasq": Dnsmasq, "coredns": CoreDns, "consul": Consul}
 GRACE = 3.0  # s from the change of DNS to the shutdown of a server
+HOLD_TIME = 60  # s
+PARTIAL_ROUNDS = 30
+MAX_SHOWN = 5  # failures
 POOL_SIZE = 20
 CHANGES = 10
 BULK_PORT = 7001
@@ -68,6 +77,12 @@ def new_farm(dataplane: str) -> Iterator[tuple[DnsFarm, Path]]:
         yield farm, Path(name)
 
 
+def start_haproxy(farm: DnsFarm, directory: Path, stack: contextlib.ExitStack, text: str) -> None:
+    (directory / "haproxy.cfg").write_text(text)
+    command = ["haproxy", "-q", "-db", "-n", "2000", "-f", str(directory / "haproxy.cfg")]
+    stack.callback(stack.enter_context(farm.node.call(subprocess.Popen, command)).kill)
+
+
 def replace_servers(chosen: argparse.Namespace, program: str, at_a_time: int) -> DnsFarm:
     with new_farm(chosen.dataplane) as (farm, directory), contextlib.ExitStack() as stack:
         names = NAME_SERVERS[chosen.name_server](farm.node, directory, chosen.name_server)
@@ -76,12 +91,11 @@ def replace_servers(chosen: argparse.Namespace, program: str, at_a_time: int) ->
             farm.open_port(address)
         names.publish(OLD, PORT)
         if program == "haproxy":
-            (directory / "haproxy.cfg").write_text(HAPROXY)
-            command = ["haproxy", "-q", "-db", "-n", "2000", "-f", str(directory / "haproxy.cfg")]
-            stack.callback(stack.enter_context(farm.node.call(subprocess.Popen, command)).kill)
+            start_haproxy(farm, directory, stack, HAPROXY)
         else:
             is_srv = chosen.name_server == "consul"
-            farm.run(service(port=None if is_srv else PORT, min_ttl=1))
+            settings = "global_defs {\nredispatch\n}" if chosen.no_hook else ""
+            farm.run(settings, service(port=None if is_srv else PORT, min_ttl=1))
             farm.wait_up(OLD)
         with farm.load():
             eventually(lambda: set(farm.served_by) == set(OLD), within=60, what="clients at all servers")
@@ -89,7 +103,10 @@ def replace_servers(chosen: argparse.Namespace, program: str, at_a_time: int) ->
         farm.completed.clear()
         with farm.load():
             time.sleep(GRACE)
-            farm.replace_all(names, at_a_time, lambda listed: time.sleep(GRACE))
+            if chosen.no_hook:
+                farm.replace_without_notice(names, at_a_time, GRACE)
+            else:
+                farm.replace_all(names, at_a_time, lambda listed: time.sleep(GRACE))
             time.sleep(2 * GRACE)
         return farm
 
@@ -97,13 +114,62 @@ def replace_servers(chosen: argparse.Namespace, program: str, at_a_time: int) ->
 def compare_replacements(chosen: argparse.Namespace) -> int:
     print("replaced    program       short   long  failed  new servers in use")
     status = 0
-    for at_a_time in (2, len(OLD)):
+    for at_a_time in (2, 5 if chosen.no_hook else len(OLD)):
         for program in chosen.programs:
             farm = replace_servers(chosen, program, at_a_time)
             counts = f"{farm.completed['short']:7}{farm.completed['long']:7}{len(farm.failures):8}"
             in_use = len(set(farm.served_by) & set(NEW))
             print(f"{at_a_time:2} at once  {program:12}{counts}{in_use:20}", flush=True)
+            for failure in farm.failures[:MAX_SHOWN]:
+                print(f"    {failure}")
             if program == "keepalive-py" and farm.failures:
+                status = 1
+    return status
+
+
+def servers_by_client(chosen: argparse.Namespace, program: str, hold_time: int) -> list[set[str]]:
+    """Return the servers that each persistent client has reached. A failure counts as the server ""."""
+
+    def ask(client: str) -> str:
+        with contextlib.suppress(OSError), farm.connect(source=(client, 0)) as connection:
+            return server_of(connection)
+        return ""
+
+    with new_farm(chosen.dataplane) as (farm, directory), contextlib.ExitStack() as stack:
+        names = ScriptedNameServer()
+        names.zone = [f"{NAME}. 1 A {address}" for address in OLD]
+        names.max_records = 8
+        farm.node.run(names.start(DNS_PORT))
+        stack.callback(lambda: farm.node.run(names.stop()))
+        for address in OLD:
+            farm.open_port(address)
+        if program == "haproxy":
+            text = HAPROXY.replace("defaults", f"    hold obsolete {hold_time}s\ndefaults")
+            text += "    stick-table type ip size 1k expire 10m\n    stick on src\n"
+            start_haproxy(farm, directory, stack, text)
+        else:
+            text = service(min_ttl=1).replace("min_ttl", f"hold_time {hold_time}\nmin_ttl")
+            farm.run(text.replace("delay_loop", "persistence_timeout 600\ndelay_loop"))
+        time.sleep(SETTLING_TIME)
+        reached: dict[str, set[str]] = {client: set() for client in farm.add_clients(4, range(10, 50))}
+        for _ in range(PARTIAL_ROUNDS):
+            for client, servers in reached.items():
+                servers.add(ask(client))
+            time.sleep(1)
+        return list(reached.values())
+
+
+def compare_partial_answers(chosen: argparse.Namespace) -> int:
+    print("hold time  program       clients  moved  failed  servers used")
+    status = 0
+    for hold_time in (0, HOLD_TIME):
+        for program in chosen.programs:
+            reached = servers_by_client(chosen, program, hold_time)
+            moved = sum(len(servers - {""}) > 1 for servers in reached)
+            failed = sum("" in servers for servers in reached)
+            used = len(set().union(*reached) - {""})
+            print(f"{hold_time:7} s  {program:12}{len(reached):9}{moved:7}{failed:8}{used:14}", flush=True)
+            if program == "keepalive-py" and hold_time and (moved or failed):
                 status = 1
     return status
 
@@ -217,9 +283,13 @@ def measure_delays(chosen: argparse.Namespace, farm: DnsFarm, names: Dnsmasq) ->
     return delays[1:]  # the first came with the reload
 
 
+MEASUREMENTS = {"replace": compare_replacements, "partial": compare_partial_answers, "rest": measure_at_rest}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("measurement", choices=("replace", "rest"))
+    parser.add_argument("measurement", choices=MEASUREMENTS)
+    parser.add_argument("--no-hook", action="store_true", help="servers stop before they leave DNS")
     parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
     parser.add_argument("--name-server", choices=NAME_SERVERS, default="dnsmasq")
     parser.add_argument("--programs", nargs="+", default=("keepalive-py", "haproxy"))
@@ -228,7 +298,7 @@ def main() -> int:
     parser.add_argument("--checks", action="store_true", help="give each server a TCP_CHECK every 60 s")
     chosen = parser.parse_args()
     isolate()
-    return compare_replacements(chosen) if chosen.measurement == "replace" else measure_at_rest(chosen)
+    return MEASUREMENTS[chosen.measurement](chosen)
 
 
 if __name__ == "__main__":

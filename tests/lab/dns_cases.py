@@ -9,13 +9,16 @@ import pytest
 from keepalive_py.lab.waiting import equal, eventually
 from lab.chain import PORT, VIP
 from lab.dns_farm import NEW, OLD, service
-from lab.name_servers import DNS_PORT, NAME, Dnsmasq, ScriptedNameServer
+from lab.dns_orders import check_all_orders, server_of
+from lab.name_servers import DNS_PORT, NAME, NAME_SERVERS, Dnsmasq, ScriptedNameServer
 
 __all__ = [
     "names",
     "test_a_connection_that_outlasts_the_drain_timeout_is_ended",
     "test_a_rolling_replacement_costs_no_connection",
     "test_changes_of_pools_end_where_a_start_would",
+    "test_every_order_of_a_deployment",
+    "test_a_server_that_closes_its_port_first_keeps_its_connections_and_loses_its_clients",
 ]
 
 CAUSES = ("SERVFAIL", "NXDOMAIN", "empty", "truncated", "timeout")
@@ -57,6 +60,28 @@ def test_a_connection_that_outlasts_the_drain_timeout_is_ended(farm, names):
     connection.send(b"?\n")
     with pytest.raises(ConnectionResetError):
         connection.recv(100)
+
+
+def test_a_server_that_closes_its_port_first_keeps_its_connections_and_loses_its_clients(farm, names):
+    text = service(scheduler="mh").replace("delay_loop 1", "delay_loop 0.3\npersistence_timeout 600")
+    start(farm, names, OLD[:2], text)
+    connection = farm.connect()
+    stopping = server_of(connection)
+    (other,) = set(OLD[:2]) - {stopping}
+    farm.stop_server(stopping)
+    farm.wait_up([other])
+    assert (server_of(connection), server_of(farm.connect())) == (stopping, other)
+    names.publish([other], PORT)
+    equal(farm.states, {stopping: "leaving", other: "up"}, within=30, what="its departure")
+    assert server_of(connection) == stopping
+
+
+@pytest.mark.parametrize("program", os.environ.get("KEEPALIVE_NAME_SERVERS", "dnsmasq").split())
+def test_every_order_of_a_deployment(farm, tmp_path, program):
+    with contextlib.closing(NAME_SERVERS[program](farm.node, tmp_path, program)) as server:
+        survivors = check_all_orders(farm, server, is_srv=program == "consul", seed=program)
+    print(f"{survivors} connections have outlasted the port of their server")
+    assert survivors
 
 
 ALL_FEATURES = """

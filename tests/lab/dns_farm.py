@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -93,6 +95,25 @@ class DnsFarm(Chain):
             for address in OLD[done:end]:
                 self.stop_server(address)
 
+    def replace_without_notice(self, names: NameServerProgram, at_a_time: int, lag: float) -> None:
+        """Replace OLD by NEW, while DNS shows each change only `lag` seconds later."""
+        for done in range(0, len(OLD), at_a_time):
+            end = done + at_a_time
+            for address in NEW[done:end]:
+                self.open_port(address)
+            for address in OLD[done:end]:
+                self._refuse_new_clients(address)
+            time.sleep(lag)
+            for address in OLD[done:end]:
+                self.stop_server(address)
+            names.publish(NEW[:end] + OLD[end:], PORT)
+
+    def _refuse_new_clients(self, address: str) -> None:
+        """Answer SYNs as a closed port does. With close(2) the server itself would reset the connections that
+        it has not accepted yet, which no balancer can prevent."""
+        (listener,) = self._listeners[address].sockets
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+
     @contextlib.contextmanager
     def load(self) -> Iterator[None]:
         """Send requests during the block, and let the last ones end."""
@@ -118,6 +139,7 @@ class DnsFarm(Chain):
         )
 
     async def _request(self, kind: str, parts: int) -> None:
+        began = time.monotonic()
         try:
             async with asyncio.timeout(TIMEOUT + parts * LONG_PAUSE):
                 reader, writer = await asyncio.open_connection(VIP[4], 80)
@@ -127,7 +149,7 @@ class DnsFarm(Chain):
                         writer.write(b"?\n")
                         server = await reader.readuntil(b"\n")
         except (OSError, EOFError) as error:
-            self.failures.append(f"{kind}: {type(error).__name__}")
+            self.failures.append(f"{kind}: {type(error).__name__} after {time.monotonic() - began:.2f} s")
             await asyncio.sleep(SHORT_PAUSE)
         else:
             self.completed[kind] += 1

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import random
 import signal
 import socket
 import subprocess
 import urllib.request
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 import dns.flags
@@ -20,6 +21,7 @@ import dns.rrset
 
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
+from lab.etcd import SETTINGS as GO_SETTINGS
 
 NAME = "shop.service.consul"
 DNS_PORT = 8600
@@ -35,6 +37,7 @@ class ScriptedNameServer:
         self.failure = ""  # a cause as the status names it
         self.silent_names: set[str] = set()
         self.has_additionals = True
+        self.max_records: int | None = None  # in an answer
         self.queries_per_connection = 100
         self.change_reply: Callable[[bytes], bytes] = bytes
         self.questions: list[str] = []
@@ -77,7 +80,7 @@ class ScriptedNameServer:
         for alias in self._find(name, "CNAME"):
             reply.answer.append(alias)
             name = alias[0].target.to_text()
-        records = self._find(name, question.rdtype.name)
+        records = self._find(name, question.rdtype.name)[: self.max_records]
         if self.failure == "truncated":
             reply.flags |= dns.flags.TC
             records = records[:1]
@@ -109,7 +112,9 @@ class NameServerProgram:
         self.hosts_file.write_text("")
         with open(directory / "name-server.log", "ab") as log:
             command = [program, *self.arguments()]
-            self.process = host.call(subprocess.Popen, command, stdout=log, stderr=log)
+            self.process = host.call(
+                subprocess.Popen, command, stdout=log, stderr=log, env=os.environ | GO_SETTINGS
+            )
         eventually(self.is_ready, within=60, what=f"the start of {program}")
 
     def arguments(self) -> list[str]:
@@ -122,7 +127,12 @@ class NameServerProgram:
 
     def publish(self, addresses: Collection[str], port: int) -> None:
         """List exactly these addresses under NAME."""
-        self.write_hosts([f"{address} {NAME}" for address in addresses])
+        self.publish_names({NAME: addresses}, port)
+
+    def publish_names(self, records: Mapping[str, Collection[str]], port: int) -> None:
+        self.write_hosts(
+            [f"{address} {name}" for name, addresses in records.items() for address in addresses]
+        )
 
     def write_hosts(self, lines: Collection[str]) -> None:
         draft = self.hosts_file.with_suffix(".new")
@@ -163,16 +173,18 @@ class Dnsmasq(NameServerProgram):
 class CoreDns(NameServerProgram):
     def arguments(self) -> list[str]:
         settings = self.directory / "Corefile"
-        hosts = f"hosts {self.hosts_file} {{\n ttl 1\n reload 100ms\n}}"
+        zone = self.directory / "zone"  # with it a missing name gets NXDOMAIN, as in Kubernetes
+        zone.write_text("consul. 1 IN SOA ns.consul. root.consul. 1 3600 600 86400 1\n")
+        hosts = f"hosts {self.hosts_file} {{\n ttl 1\n reload 100ms\n fallthrough\n}}\n file {zone} consul"
         settings.write_text(f".:{DNS_PORT} {{\n bind 127.0.0.1\n {hosts}\n}}\n")
         return ["-conf", str(settings)]
 
 
 class Consul(NameServerProgram):
-    """An agent in development mode, whose catalog has the service `shop`."""
+    """An agent in development mode, whose catalog has a service for each name."""
 
     def __init__(self, host: Namespace, directory: Path, program: str = "consul") -> None:
-        self._registered: set[str] = set()
+        self._registered: set[tuple[str, str]] = set()
         super().__init__(host, directory, program)
 
     def arguments(self) -> list[str]:
@@ -183,16 +195,20 @@ class Consul(NameServerProgram):
             return "consul" in self._request("GET", "catalog/services")
         return False
 
-    def publish(self, addresses: Collection[str], port: int) -> None:
-        for address in set(addresses) - self._registered:
-            service = {"ID": address, "Name": "shop", "Address": address, "Port": port}
+    def publish_names(self, records: Mapping[str, Collection[str]], port: int) -> None:
+        wanted = {(name.partition(".")[0], address) for name in records for address in records[name]}
+        for name, address in wanted - self._registered:
+            service = {"ID": f"{name}-{address}", "Name": name, "Address": address, "Port": port}
             self._request("PUT", "agent/service/register", json.dumps(service).encode())
-        for address in self._registered - set(addresses):
-            self._request("PUT", f"agent/service/deregister/{address}")
-        self._registered = set(addresses)
+        for name, address in self._registered - wanted:
+            self._request("PUT", f"agent/service/deregister/{name}-{address}")
+        self._registered = wanted
 
     def _request(self, method: str, path: str, body: bytes | None = None) -> str:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         request = urllib.request.Request(f"{CONSUL_API}/{path}", body, method=method)
         with self.host.call(opener.open, request, timeout=10) as response:
             return response.read().decode()
+
+
+NAME_SERVERS = {"dnsmasq": Dnsmasq, "coredns": CoreDns, "consul": Consul}
