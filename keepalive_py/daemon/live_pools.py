@@ -35,13 +35,13 @@ from keepalive_py.pools.dns.answers import Resolver
 from keepalive_py.pools.dns.follower import Follower, Subscription, subscription_of
 from keepalive_py.pools.dns.followers import Followers
 from keepalive_py.pools.dns.listing import Listing
-from keepalive_py.pools.members import can_have, destinations_of, pools_of, source_of
+from keepalive_py.pools.members import can_have, destinations_of, pools_of
 from keepalive_py.pools.problems import listing_problems, stand_in_problems
 from keepalive_py.pools.registered import RegisteredServers
 from keepalive_py.pools.roster import Leaver, Observations, Roster
 from keepalive_py.pools.rosters import Rosters
 from keepalive_py.pools.saved import SavedRoster, read_rosters, restore_roster, snapshot_of, write_rosters
-from keepalive_py.pools.server_health import has_failed_since
+from keepalive_py.pools.server_health import failures_of
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -300,22 +300,13 @@ class LivePools(Component):
 
     def _observe(self, roster: Roster, service: ServiceState | None, counters: Counters) -> Observations:
         now = self._now()
-        followed = list(self._followed(roster))
-        replies = sum(bool(follower.answer or follower.failure) for _, follower in followed)
+        replies = sum(bool(follower.answer or follower.failure) for _, follower in self._followed(roster))
         is_pending = replies < len(roster.listings) and now < self._answer_deadline
         if service is None:
             return Observations(now, is_shared=self._is_shared(roster), is_answer_pending=is_pending)
-        listed_until = {
-            source_of(listing.pool): follower.listed_until - listing.look_back
-            for listing, follower in followed
-        }
-        failed = {
-            server.rs.endpoint
-            for server in service.servers
-            if has_failed_since(server, listed_until.get(server.rs.source, math.inf))
-        }
+        failures = failures_of(service, now - self._clock_offset)
         connections = self._count_connections(service, counters) if counters else {}
-        return Observations(now, service, connections, self._is_shared(roster), failed, is_pending)
+        return Observations(now, service, connections, self._is_shared(roster), failures, is_pending)
 
     def _remove_finished(self, roster: Roster, service: ServiceState, seen: Observations) -> None:
         finished = roster.find_finished(seen, self._clock_offset)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from keepalive_py.config.model import CheckConfig, NetworkCheckConfig
 from keepalive_py.health.history import History
-from keepalive_py.health.verdict import Failed, Passed, Verdict
+from keepalive_py.health.verdict import HOST_IS_GONE, Failed, Passed, Verdict
 
 if TYPE_CHECKING:
     from keepalive_py.health.service_state import ServerState
@@ -174,6 +174,7 @@ class CheckerState:
         "saved_name",
         "state",
         "server",
+        "silent_runs",
         "successes",
     )
 
@@ -182,6 +183,7 @@ class CheckerState:
         self.state = CheckState.NEW_UP if up else CheckState.NEW_DOWN
         self.failures = config.retry if fresh and behaviour_of(config).retries_used_at_start else 0
         self.successes = 0
+        self.silent_runs = 0  # in a row, in which the host has not answered at all
         self.requested_weight: int | None = None
         self.last: Verdict | None = None
         self.saved_name = ""  # `saved_state` computes it once
@@ -213,6 +215,8 @@ class CheckerState:
         """Apply one verdict."""
         was_up, had_run, attempt = self.up, self.has_run, self.failures
         check_input = self._input(verdict)
+        is_silent = isinstance(verdict, Failed) and verdict.reason in HOST_IS_GONE
+        self.silent_runs = self.silent_runs + 1 if is_silent else 0
         rule = behaviour_of(self.config).rules[self.state, check_input]
         self.state = rule.state
         self.failures = attempt + 1 if rule.failures is Count.ONE_MORE else 0

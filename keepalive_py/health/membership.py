@@ -13,7 +13,6 @@ first, and only then is a server held that is down. The caller updates the quoru
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from keepalive_py.health.decision import scaled_weight, tier_of
 from keepalive_py.health.events import (
@@ -30,11 +29,8 @@ from keepalive_py.health.guards import damping, depool, slow_start
 from keepalive_py.health.override import Overrides
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
-from keepalive_py.health.verdict import Reason
+from keepalive_py.health.verdict import HOST_IS_GONE, Reason
 from keepalive_py.net import Protocol
-
-# A server that shuts down still answers. The clients of a silent one would only hang if it stayed.
-HOST_IS_GONE: Final = (Reason.TIMEOUT, Reason.UNREACHABLE, Reason.PEER_DOWN)
 
 
 def on_down(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
@@ -50,6 +46,13 @@ def begin_finishing(service: ServiceState, server: ServerState, now: float) -> N
     """Let a failed server of a pool keep its connections: it may be shutting down before its source knows."""
     if server.rs.source and service.vs.protocol is not Protocol.UDP and not server.rs.inhibit_on_failure:
         server.finishing_since = now
+
+
+def has_fallen_silent(server: ServerState) -> bool:
+    """Return whether the host of a failed server has gone since, so that its clients would only hang. One
+    lost packet must not end connections, so that takes two runs even without retries."""
+    failing = [checker for checker in server.checkers if not checker.up]
+    return bool(failing) and all(checker.silent_runs > max(1, checker.config.retry) for checker in failing)
 
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:

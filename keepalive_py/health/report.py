@@ -90,7 +90,7 @@ class _Consequences:
     def on_failure(self, transition: Transition, verdict: Failed) -> None:
         change, about = transition.change, self._about_check(verdict.reason)
         last = change is Change.WENT_DOWN
-        if not self.checker.up:
+        if last:
             self.server.last_down_at = self.now
         self.service.was_in_use |= last and transition.had_run
         if (last or change is Change.ATTEMPT) and self.checker.config.log_all_failures:

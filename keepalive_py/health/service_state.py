@@ -64,8 +64,9 @@ class ServerState:
     fail at the server.
 
     For the servers of pools: `finishing_since`: it has failed then, and stays in the table with weight 0
-    until its roster finds it drained. `last_down_at`: the last time at which a failed check kept it
-    down. `starts_full_until`: it needs no slow start if it is up by then.
+    until its roster finds it drained. `last_down_at`: when it last went down or recovered from that; None
+    if it has not failed since it was first up.
+    `starts_full_until`: it needs no slow start if it is up by then.
 
     Only the methods may assign `failed`, `weight`, `held`, `suppressed`, `override` and `ejection` of a
     server in service: they keep its sums.

@@ -57,6 +57,9 @@ class Reason(enum.Enum):
     BUG = "bug"
 
 
+HOST_IS_GONE = (Reason.TIMEOUT, Reason.UNREACHABLE, Reason.PEER_DOWN)
+
+
 class _Detailed:
     """Make `detail` printable."""
 

@@ -56,7 +56,9 @@ def listing_problems(
 
 def _effect_of(failure: LookupFailed, listing: Listing) -> str:
     if failure.cause.is_denial:
-        return "its servers stay until their checks fail" if listing.members else "the pool is empty"
+        return "only servers whose checks have not failed stay" if listing.members else "the pool is empty"
+    if listing.is_empty_in_dns:
+        return "its last answer had no server, so those whose checks fail leave the pool"
     return "the pool stays as it is" if listing.members else "the servers of the pool are unknown"
 
 

@@ -13,13 +13,14 @@ still listed is drained by the same rule, because a server often closes its port
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import NetworkCheckConfig, RealServer, VirtualServer
 from keepalive_py.dataclasses import replace
+from keepalive_py.health.membership import has_fallen_silent
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Endpoint
 from keepalive_py.pools.dns.listing import Listing
@@ -32,6 +33,7 @@ from keepalive_py.pools.members import (
     source_of,
     with_servers,
 )
+from keepalive_py.pools.server_health import Failures
 
 __all__ = ["Leaver", "Observations", "Roster", "listing_key"]
 
@@ -59,16 +61,15 @@ class Observations(NamedTuple):
     """What this node knows about the servers of a virtual server.
 
     `service` is None before its start. `connections` has the open ones of drained servers, as far as they are
-    known. `is_shared`: other nodes rely on this one having the same servers as they have. `failed` has the
-    servers whose checks fail, or have failed since their source last listed them. `is_answer_pending`: the
-    first reply of DNS is still worth waiting for.
+    known. `is_shared`: other nodes rely on this one having the same servers as they have.
+    `is_answer_pending`: the first reply of DNS is still worth waiting for.
     """
 
     now: float
     service: ServiceState | None = None
     connections: Mapping[Endpoint, int] = {}
     is_shared: bool = False
-    failed: Collection[Endpoint] = ()
+    failures: Failures = Failures()
     is_answer_pending: bool = False
 
 
@@ -156,7 +157,7 @@ class Roster:
         """Let the servers follow their sources, and move the leavers on. Return whether anything changed."""
         self._is_udp = seen.service is not None and seen.service.is_udp
         for listing in self.listings.values():
-            listing.review(seen.failed, seen.now)
+            listing.review(seen.failures, seen.now)
         listed = self._list_servers()
         for endpoint, server in self._listed.items():
             if endpoint not in listed:
@@ -194,7 +195,7 @@ class Roster:
             if state.finishing_since is None or state.held or state.rs.endpoint not in self._listed:
                 continue
             since = state.finishing_since + clock_offset
-            if self._is_drained(state.rs.endpoint, since, seen):
+            if has_fallen_silent(state) or self._is_drained(state.rs.endpoint, since, seen):
                 finished.append(state)
             else:
                 self._finishing_since.append(since)
@@ -258,8 +259,8 @@ class Roster:
         if server.departure is Departure.DRAINING:
             return self._advance_drain(leaver, seen)
         is_serving = state is None or state.serving
-        is_denied = all(listing.has_reply for listing in self.listings.values())
-        is_gone = is_denied and server.endpoint in seen.failed
+        has_replies = all(listing.has_reply for listing in self.listings.values())
+        is_gone = has_replies and server.endpoint in seen.failures.recent
         if is_serving and not is_gone and needs_stand_in(server):
             return leaver
         is_finishing = state is not None and state.finishing_since is not None

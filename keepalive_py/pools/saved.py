@@ -69,7 +69,7 @@ def _roster_as_json(roster: SavedRoster) -> Json:
             "removed": listing.removals.lapses.removed,
             "surplus": listing.removals.surplus,
             "vacancies": listing.removals.vacancies,
-            "denied": listing.denied,
+            "missing": listing.missing,
         }
     return {"pools": pools, "leaving": [_leaver_as_json(leaver) for leaver in roster.leavers]}
 
@@ -104,11 +104,11 @@ def _parse_listing(saved: Json) -> SavedListing:
     kept = {typed(name, str): None for name in saved["kept"]}
     removed = {name: _parse_time(at) for name, at in saved["removed"].items()}
     # Release 0.6.0 has not written the other keys.
-    surplus = tuple(map(_parse_time, saved.get("surplus", ())))
+    surplus = {name: _parse_time(at) for name, at in saved.get("surplus", {}).items()}
     vacancies = tuple(map(_parse_time, saved.get("vacancies", ())))
-    denied = tuple(typed(name, str) for name in saved.get("denied", kept))
+    missing = tuple(typed(name, str) for name in saved.get("missing", kept))
     members = tuple(map(_parse_member, saved["members"]))
-    return SavedListing(members, Removals(Lapses(kept, removed), surplus, vacancies), denied)
+    return SavedListing(members, Removals(Lapses(kept, removed), surplus, vacancies), missing)
 
 
 def _parse_member(saved: Json) -> Member:

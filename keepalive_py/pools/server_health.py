@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
 
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.pools.lapses import Health
 
-__all__ = ["has_failed_since", "health_of"]
+__all__ = ["Failures", "failures_of", "health_of"]
+
+MAX_DNS_LAG: Final = 60.0  # seconds for which caches and registries may list a server that has ended
+
+
+class Failures(NamedTuple):
+    """`present` has the servers whose checks fail. `recent` adds those from DNS that had worked, have failed,
+    and pass again for less than MAX_DNS_LAG: if DNS drops one, another application may have its address."""
+
+    present: Collection[Endpoint] = ()
+    recent: Collection[Endpoint] = ()
 
 
 def health_of(services: Iterable[ServiceState], endpoints: Collection[Endpoint]) -> dict[Endpoint, Health]:
@@ -29,7 +40,12 @@ def _judge(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
     return Health.FAILING if all(server.is_failing for server in checked) else Health.PASSING
 
 
-def has_failed_since(server: ServerState, since: float) -> bool:
-    """Return whether its checks fail, or have failed after that time. Whatever passes them after a failure
-    may be another application that has got the address."""
-    return server.is_failing or (server.last_down_at is not None and server.last_down_at > since)
+def failures_of(service: ServiceState, now: float) -> Failures:
+    """Find the failed servers. `now` is on the clock of their health."""
+    present = {server.rs.endpoint for server in service.servers if server.is_failing}
+    recent = set(present)
+    for server in service.servers:
+        was_down = server.last_down_at is not None and now - server.last_down_at < MAX_DNS_LAG
+        if was_down and not server.rs.is_registered:
+            recent.add(server.rs.endpoint)
+    return Failures(present, recent)

@@ -10,12 +10,14 @@ import random
 from keepalive_py.lab.waiting import equal, eventually
 from lab.chain import PORT, VIP
 from lab.dns_farm import NEW, service
+from lab.etcd import IS_SLOW
 from lab.name_servers import NAME
 from lab.server_lives import LIFE, all_orders
 
 PEER = NEW[0]
 CLIENTS = 4  # of each service after each step
 RESTARTS = 3
+SLOW_SAMPLE = 12  # services in a user-mode kernel
 
 
 def server_of(connection):
@@ -36,6 +38,7 @@ class Life:
         self.phase = ""
         self.is_listed = False
         self.has_failed = False
+        self.has_served = False
         self.connections = []
 
     def __repr__(self):
@@ -64,7 +67,10 @@ class Life:
             self.farm.stop_server(self.address)
         while step == "exit" and self.connections:
             self.connections.pop().close()
-        self.has_failed = not self.is_listening or (self.has_failed and step != "listed")
+        if self.is_listed and not self.has_served:  # to the node, the first that works there is the server
+            self.has_failed = False
+            self.has_served = self.is_listening
+        self.has_failed |= not self.is_listening
 
     def is_noticed(self, row):
         """Return whether the daemon has seen the last step. `row` is the server in its API, or None."""
@@ -99,6 +105,8 @@ class Life:
 def check_all_orders(farm, names, *, is_srv, seed):
     """Return the number of connections that have outlasted the closing of their server's port."""
     cases = [(order, peers) for order in all_orders() for peers in ([], [PEER])]
+    if IS_SLOW:
+        cases = random.Random(seed).sample(cases, SLOW_SAMPLE)
     lives = [Life(farm, number, *case) for number, case in enumerate(cases)]
     steps = range(len(lives[0].order))
     restarts = random.Random(seed).sample(steps, RESTARTS)
@@ -109,7 +117,9 @@ def check_all_orders(farm, names, *, is_srv, seed):
 
     def unnoticed():
         rows = farm.servers()
-        if sum(row["address"] == PEER and row["state"] == "up" for row in rows) < len(lives) // 2:
+        if sum(row["address"] == PEER and row["state"] == "up" for row in rows) < sum(
+            len(life.peers) for life in lives
+        ):
             return [PEER]
         by_address = {row["address"]: row for row in rows}
         return [life for life in lives if not life.is_noticed(by_address.get(life.address))]

@@ -258,6 +258,7 @@ def real_server(
         "backup": rs.is_backup,
         "source": rs.source or "file",
         "departure": None if rs.departure is Departure.NONE else rs.departure.value,
+        "awaits_dns": rs.awaits_dns,
         "state": state.value,
         "alive": server.alive,
         "serving": server.serving,

@@ -34,8 +34,7 @@ def subscription_of(pool: DnsPool) -> Subscription:
 class Follower:
     """Holds the last good answer to a question, and the failure since then.
 
-    `on_change` is called when the records or the cause of the failure have changed. `listed_until` is the
-    last time, on the loop's clock, at which the servers that DNS lacks now were in an answer."""
+    `on_change` is called when the records or the cause of the failure have changed."""
 
     def __init__(
         self,
@@ -47,8 +46,6 @@ class Follower:
         self.answer: Answer | None = None
         self.failure: LookupFailed | None = None
         self.is_denied = False  # DNS has denied the name since that answer
-        self.listed_until = asyncio.get_running_loop().time()
-        self._answered_at = self.listed_until
         self._look_up = look_up
         self._on_change = on_change
 
@@ -89,15 +86,12 @@ class Follower:
         self.failure = None
         self.is_denied = False
         if had_failed or not is_same:
-            self.listed_until = self._answered_at
             self._on_change(self.subscription)
-        self._answered_at = asyncio.get_running_loop().time()
 
     def _on_failure(self, failure: LookupFailed) -> None:
         is_new = str(failure) != str(self.failure)
         self.failure = failure
         if failure.cause.is_denial:
             self.is_denied = True
-            self.listed_until = self._answered_at
         if is_new:
             self._on_change(self.subscription)

@@ -9,29 +9,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import RealServer, VirtualServer
-from keepalive_py.net import Endpoint
 from keepalive_py.pools.dns.answers import Answer
+from keepalive_py.pools.dns.ranking import Ranking
 from keepalive_py.pools.dns.removals import Removals, limit_removals
 from keepalive_py.pools.dns.returns import Returns
-from keepalive_py.pools.dns.selection import LeftOut, Selection, select_members
+from keepalive_py.pools.dns.selection import LeftOut, select_members
 from keepalive_py.pools.members import Member, destination_of, order_key, server_of
+from keepalive_py.pools.server_health import Failures
 
 __all__ = ["Listing", "SavedListing"]
 
-MAX_DNS_LAG: Final = 60.0  # seconds for which caches and registries may list a server that has ended
-
 
 class SavedListing(NamedTuple):
-    """What a listing needs after a restart. `denied` names the members that DNS does not have any more."""
+    """What a listing needs after a restart. `missing` names the members that DNS does not have any more."""
 
     members: tuple[Member, ...] = ()
     removals: Removals = Removals()
-    denied: tuple[str, ...] = ()
+    missing: tuple[str, ...] = ()
 
 
 class Listing:
@@ -49,30 +48,33 @@ class Listing:
         self.returns = Returns(pool.max_ttl)
         self.left_out: list[LeftOut] = []
         self.has_reply = False  # DNS has listed servers or denied the name
-        # If a denied server could stay for ever, a failure this long before its last listing counts too.
-        self.look_back = 0.0
-        self._selection = Selection([], [])
-        self._denied_since: dict[str, float] = {}
+        self.is_empty_in_dns = False  # as of the last reply
+        self._ranking = Ranking()
+        self._missing_since: dict[str, float] = {}
         # Since when there is no complete answer. No working server leaves then, and `hold_time` stands still.
         self._paused_at: float | None = None
         self._servers: dict[Member, RealServer] = {}
 
     def snapshot(self) -> SavedListing:
-        return SavedListing(tuple(self.members.values()), self.removals, tuple(self._denied_since))
+        return SavedListing(tuple(self.members.values()), self.removals, tuple(self._missing_since))
 
     def restore(self, saved: SavedListing, now: float) -> None:
         """Begin with saved members. Their `hold_time` starts anew at the first answer."""
         # The networks may have been narrowed since they were listed.
         allowed = [member for member in saved.members if self.pool.allows(member.endpoint.address)]
         self.members = {str(member.endpoint): member for member in allowed}
-        self.removals = saved.removals
-        self._denied_since = {name: now for name in saved.denied if name in self.members}
+        self.removals = saved.removals.until(now)
+        self._ranking = Ranking(allowed)
+        self._missing_since = {name: now for name in saved.missing if name in self.members}
         self._paused_at = now
 
     def succeed(self, former: Listing, now: float) -> None:
         """Continue the listing of the previous configuration."""
-        self.restore(former.snapshot(), now if former._paused_at is None else former._paused_at)
-        self._denied_since = {name: former._denied_since[name] for name in self._denied_since}
+        self.restore(former.snapshot(), now)
+        if former._paused_at is not None:
+            self._paused_at = former._paused_at
+        self._missing_since = {name: former._missing_since[name] for name in self._missing_since}
+        self._ranking = former._ranking
         if self.pool.hold_time == former.pool.hold_time:
             self.returns = former.returns
 
@@ -86,72 +88,71 @@ class Listing:
     @property
     def kept(self) -> list[str]:
         """The members that stay because of `max_removals`."""
-        return [name for name in self.removals.lapses.kept if name in self._denied_since]
+        return [name for name in self.removals.lapses.kept if name in self._missing_since]
 
     @property
     def is_moving(self) -> bool:
         """Whether time or checks can change it, while DNS does not."""
-        return bool(self._denied_since or self.returns.frequent)
+        return bool(self._missing_since or self.returns.frequent)
 
     # ------------------------------------------------------------ replies; `review` has to follow
 
     def take_answer(self, vs: VirtualServer, answer: Answer, now: float) -> None:
         self.has_reply = True
-        self._selection = select_members(vs, self.pool, answer.records)
-        self.left_out = self._selection.left_out
-        listed = {str(member.endpoint): member for member in self._selection.members}
+        records, self.left_out = select_members(vs, self.pool, answer.records)
+        self._ranking.note(records)
+        listed = {str(endpoint): Member(endpoint) for endpoint in records}
+        self.is_empty_in_dns = not listed
         self._set_paused(now, is_paused=not listed or bool(answer.unresolved))
-        is_limited = self.pool.max_removals < 100 and not self.pool.hold_time
-        self.look_back = MAX_DNS_LAG if is_limited or self._paused_at is not None else 0.0
         joined = [name for name in listed if name not in self.members]
         self.returns.note_arrivals(joined, now)
         if self.members:
-            self.removals = self.removals.with_changes(now, joined=len(joined))
+            self.removals = self.removals.with_joined(joined, now)
         else:
             self.removals = Removals()
         self.members.update(listed)
         for name in listed:
-            self._denied_since.pop(name, None)
+            self._missing_since.pop(name, None)
         if not answer.has_failed_lookups:
-            self._deny([name for name in self.members if name not in listed], now)
+            self._note_missing([name for name in self.members if name not in listed], now)
 
     def take_failure(self, now: float, *, is_denied: bool) -> None:
         self._set_paused(now, is_paused=True)
         if is_denied:
             self.has_reply = True
-            self._selection = Selection([], [])
-            self.look_back = MAX_DNS_LAG
-            self._deny(self.members, now)
+            self.is_empty_in_dns = True
+            self._note_missing(self.members, now)
 
-    def _deny(self, names: Iterable[str], now: float) -> None:
+    def _note_missing(self, names: Iterable[str], now: float) -> None:
         for name in names:
-            self._denied_since.setdefault(name, now)
+            self._missing_since.setdefault(name, now)
 
     def _set_paused(self, now: float, *, is_paused: bool) -> None:
         if self._paused_at is not None:
-            for name, since in self._denied_since.items():
-                self._denied_since[name] = now - (self._paused_at - since)
+            for name, since in self._missing_since.items():
+                self._missing_since[name] = now - (self._paused_at - since)
         self._paused_at = now if is_paused else None
 
     # ------------------------------------------------------------ departures
 
-    def review(self, failed: Collection[Endpoint], now: float) -> None:
-        """Let those of the denied members go that have `failed` or need not stay."""
+    def review(self, failures: Failures, now: float) -> None:
+        """Let those of the missing members go that have failed or need not stay."""
+        # A partial answer says nothing against a server that has recovered.
+        may_be_partial = self.pool.hold_time and not self.is_empty_in_dns
+        failed = failures.present if may_be_partial else failures.recent
         dead = [
-            name for name in self._denied_since if destination_of(self.pool, self.members[name]) in failed
+            name for name in self._missing_since if destination_of(self.pool, self.members[name]) in failed
         ]
         self._remove(dead)
-        self.removals = self.removals.with_changes(now, failed=len(dead))
+        self.removals = self.removals.with_failed(dead, now)
         if self._paused_at is None:
             self._release_working(now)
         self.returns.update(now)
-        # Equal weights still mean something beside the other weight of a member that the answer lacks.
-        has_other_weights = any(self.members[name].weight is not None for name in self._denied_since)
-        for member in self._selection.equals:
-            self.members[str(member.endpoint)] = member if has_other_weights else member._replace(weight=None)
+        if self.pool.has_srv_records:
+            self.members = self._ranking.rank(self.members, self.pool.weight)
 
     def _release_working(self, now: float) -> None:
-        since = self._denied_since
+        since = self._missing_since
         oldest_first = sorted(since, key=lambda name: (since[name], name))
         expired = sum(now >= since[name] + self.pool.hold_time for name in since)
         dropped = oldest_first[: max(expired, len(self.members) - self.pool.max_servers)]
@@ -165,4 +166,4 @@ class Listing:
     def _remove(self, names: Iterable[str]) -> None:
         for name in names:
             del self.members[name]
-            del self._denied_since[name]
+            del self._missing_since[name]

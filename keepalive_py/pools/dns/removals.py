@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
@@ -16,15 +17,30 @@ REMOVAL_WINDOW: Final = 600.0  # seconds for which a change counts for max_remov
 class Removals(NamedTuple):
     """The recent changes of a pool's size, so that a replacement counts as one in either order.
 
-    `surplus` has the times at which servers joined that have not replaced another yet. `vacancies` has those
-    at which failed servers left that are not replaced yet."""
+    `surplus` has the servers that have joined and replaced none yet, with that time. `vacancies` has the
+    times at which failed servers left that are not replaced yet."""
 
     lapses: Lapses = Lapses()
-    surplus: tuple[float, ...] = ()
+    surplus: Mapping[str, float] = {}
     vacancies: tuple[float, ...] = ()
 
-    def with_changes(self, now: float, *, joined: int = 0, failed: int = 0) -> Removals:
-        return Removals(self.lapses, self.surplus + (now,) * joined, self.vacancies + (now,) * failed)
+    def until(self, now: float) -> Removals:
+        """Return it without times in the future, which it has if the clock was set back."""
+        removed = {name: min(at, now) for name, at in self.lapses.removed.items()}
+        surplus = {name: min(at, now) for name, at in self.surplus.items()}
+        vacancies = tuple(min(at, now) for at in self.vacancies)
+        return Removals(Lapses(self.lapses.kept, removed), surplus, vacancies)
+
+    def with_joined(self, names: Iterable[str], now: float) -> Removals:
+        return self._replace(surplus={**self.surplus, **dict.fromkeys(names, now)})
+
+    def with_failed(self, names: Iterable[str], now: float) -> Removals:
+        surplus = dict(self.surplus)
+        vacancies = list(self.vacancies)
+        for name in names:
+            if surplus.pop(name, None) is None:
+                vacancies.append(now)
+        return Removals(self.lapses, surplus, tuple(vacancies))
 
 
 def limit_removals(
@@ -38,17 +54,26 @@ def limit_removals(
     answer is usually right, so the limit is off by default, and kept servers are a problem in the status."""
     if pool.max_removals == 100:
         return Removals()
-    surplus = [at for at in before.surplus if now - at < REMOVAL_WINDOW + pool.hold_time]
+    surplus = {name: at for name, at in before.surplus.items() if now - at < REMOVAL_WINDOW + pool.hold_time}
     vacancies = [at for at in before.vacancies if now - at < REMOVAL_WINDOW]
-    unreplaced = list(dropped)
+    joined_at = {name: surplus.get(name, -math.inf) for name in dropped}
+    unreplaced = sorted(dropped, key=joined_at.__getitem__)
     removed = list(before.lapses.removed.items())
     if not before.lapses.kept:
         removed = [(name, at) for name, at in removed if now - at < REMOVAL_WINDOW]
-    # Each new server replaces a dropped one, or else makes up for an earlier loss.
-    for losses in (unreplaced, removed, vacancies):
-        replaced = min(len(surplus), len(losses))
-        del losses[:replaced]
-        del surplus[:replaced]
+    # Each new server replaces an older one that is dropped, or else makes up for an earlier loss.
+    for name, at in list(surplus.items()):
+        if name in joined_at:
+            continue
+        if unreplaced and joined_at[unreplaced[0]] < at:
+            del unreplaced[0]
+        elif removed and removed[0][1] <= at:
+            del removed[0]
+        elif vacancies:
+            del vacancies[0]
+        else:
+            continue
+        del surplus[name]
     kept = dict.fromkeys(name for name in unreplaced if name in before.lapses.kept)
     lapses, _leaving = settle(
         Lapses(kept, dict(removed)),
@@ -57,4 +82,5 @@ def limit_removals(
         Limit(pool.max_removals, REMOVAL_WINDOW),
         now,
     )
-    return Removals(lapses, tuple(surplus), tuple(vacancies))
+    surplus = {name: at for name, at in surplus.items() if name not in joined_at or name in lapses.kept}
+    return Removals(lapses, surplus, tuple(vacancies))

@@ -9,7 +9,7 @@ from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.net import Endpoint
 from keepalive_py.pools.dns.answers import Record
-from keepalive_py.pools.members import Member, can_have, order_key
+from keepalive_py.pools.members import can_have, order_key
 
 __all__ = ["LeftOut", "Selection", "select_members"]
 
@@ -22,12 +22,8 @@ class LeftOut(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """`equals` are the members whose priority has only one weight. Name servers invent such weights: Consul
-    gives 1, and CoreDNS 100 divided by the number of pods."""
-
-    members: list[Member]
+    records: dict[Endpoint, Record]
     left_out: list[LeftOut]
-    equals: tuple[Member, ...] = ()
 
 
 def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) -> Selection:
@@ -45,8 +41,7 @@ def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) 
             left_out[endpoint] = LeftOut(endpoint, reason)
         else:
             accepted[endpoint] = record
-    members = _members(accepted)
-    return Selection(members, list(left_out.values()), _equals(members, accepted))
+    return Selection(accepted, list(left_out.values()))
 
 
 def _preference(record: Record) -> tuple[int, str, int]:
@@ -67,22 +62,3 @@ def _objection(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -> str:
     if pool.has_srv_records and pool.endpoint.port and not can_have(pool, endpoint):
         return f"{pool.forwarding.value} cannot change the port"
     return ""
-
-
-def _equals(members: list[Member], records: dict[Endpoint, Record]) -> tuple[Member, ...]:
-    weights: dict[int, set[int]] = {}
-    for record in records.values():
-        weights.setdefault(record.priority, set()).add(record.weight)
-    weighted = (member for member in members if member.weight is not None)
-    return tuple(member for member in weighted if len(weights[records[member.endpoint].priority]) == 1)
-
-
-def _members(records: dict[Endpoint, Record]) -> list[Member]:
-    """Make backups of the later priorities. Weights that are all 0 in a priority say nothing (RFC 2782)."""
-    first_priority = min((record.priority for record in records.values()), default=0)
-    weighted_priorities = {record.priority for record in records.values() if record.weight}
-    members = []
-    for endpoint, record in records.items():
-        weight = record.weight if record.priority in weighted_priorities else None
-        members.append(Member(endpoint, weight, is_backup=record.priority > first_priority))
-    return members

@@ -41,13 +41,28 @@ async def test_a_denied_server_stays_until_it_fails_and_returns_only_by_dns(fail
 
 
 async def test_a_failure_of_long_ago_does_not_count_at_a_denial(failing, start):
-    failing.add(1)
     lb = await start(config(), 1)
+    failing.add(1)
+    await lb.advance(3)
     failing.clear()
+    lb.fail_dns(NAME, "SERVFAIL")
     await lb.advance(70)
     lb.fail_dns(NAME, "NXDOMAIN")
-    await lb.advance(10)
+    await lb.advance(3)
     assert await serving(lb) == [1]
+    lb.fail_dns(NAME, "SERVFAIL")
+    await lb.advance(3)
+    assert "its last answer had no server" in problems(lb)["dns_failed"].what
+
+
+@pytest.mark.parametrize("answer", [[], [1]])
+async def test_a_server_that_was_listed_before_it_was_ready_has_not_failed(failing, start, answer):
+    failing.update((1, 2))
+    lb = await start(config(pool="max_removals 20"), 1, 2)
+    failing.clear()
+    await lb.advance(4)
+    await publish(lb, *answer, seconds=4)
+    assert await serving(lb) == [1, 2]
 
 
 async def test_the_address_of_an_emptied_pool_stays_withdrawn(failing, start):
@@ -122,6 +137,27 @@ async def test_a_dead_host_and_a_server_of_udp_leave_the_table_at_once(start, pr
     assert list((await lb.table()).values()) == [{"10.3.0.2:8080": 1}]
 
 
+async def test_the_drain_of_a_failed_server_ends_when_its_host_is_gone(start):
+    lb = await start(config(), 1, 2)
+    set_connections(lb, 1, 3)
+    lb.set_results(FIRST, "refused", "timeout", "refused")
+    await lb.advance(10)
+    assert await weights(lb) == {1: 0, 2: 1}
+    lb.fail(FIRST, "unreachable")
+    await lb.advance(6)
+    assert await weights(lb) == {2: 1}
+
+
+@pytest.mark.parametrize("listed", [2, 6])
+async def test_max_removals_guards_a_pool_that_has_just_grown(start, listed):
+    lb = await start(config(pool="max_removals 20"), 1, 2)
+    await publish(lb, *range(1, 11))
+    await publish(lb, *range(1, listed + 1), seconds=5)
+    assert len(await serving(lb)) == 8
+    await publish(lb, *range(11, 21), seconds=3)
+    assert await serving(lb) == list(range(11, 21))
+
+
 async def test_a_restart_without_a_state_directory_keeps_the_connections_of_a_failed_server(failing, start):
     lb = await start(config("alpha"), 1, 2, is_saved=False)
     set_connections(lb, 1, 3)
@@ -180,7 +216,7 @@ async def test_a_deployment_and_its_rollback_are_no_reason_for_a_hold_time(start
     assert problems(lb) == {}
 
 
-async def test_a_held_server_leaves_when_it_fails_or_its_time_is_over(failing, start):
+async def test_a_missing_server_leaves_when_it_fails_or_its_time_is_over(failing, start):
     lb = await start(config(pool="hold_time 30"), 1, 2, 3)
     failing.add(1)
     await publish(lb, 3, seconds=5)
@@ -204,7 +240,7 @@ async def test_hold_time_stands_still_while_dns_fails(start, cause):
     assert await serving(lb) == [2]
 
 
-async def test_held_servers_outlast_a_restart_and_count_for_max_servers(start):
+async def test_missing_servers_outlast_a_restart_and_count_for_max_servers(start):
     lb = await start(config(pool="hold_time 30\nmax_servers 3"), 1)
     for number in (2, 3, 4):
         await publish(lb, number)
@@ -214,10 +250,25 @@ async def test_held_servers_outlast_a_restart_and_count_for_max_servers(start):
     assert await serving(lb) == [2, 3, 4]
 
 
-async def test_a_partial_answer_does_not_make_different_weights_equal(start):
-    lb = await start(config(head=NAME, pool="hold_time 30\nweight 100"))
-    records = [Srv("10.3.0.1", 80, 1, 9), Srv("10.3.0.2", 80, 1, 1)]
-    for answer in (records, records[1:]):
+async def test_weights_and_priorities_are_compared_across_partial_answers(start):
+    lb = await start(config(head=NAME, pool="hold_time 30\nweight 7"))
+    ranks = [(1, 100), (1, 100), (1, 5), (2, 1)]
+    records = [Srv(f"10.3.0.{number}", 80, *rank) for number, rank in enumerate(ranks, 1)]
+    for answer in (records[:2], records[1:3], records[2:3], records[3:]):
         lb.set_dns(NAME, *answer)
         await lb.advance(2)
-        assert await weights(lb) == {1: 9, 2: 1}
+    assert await weights(lb) == {1: 100, 2: 100, 3: 5, 4: 0}
+
+
+@pytest.mark.parametrize(("line", "weight"), [("", 100), ("weight 60", 60)])
+async def test_the_end_of_a_canary_does_not_cost_the_quorum(start, line, weight):
+    lb = await start(config("quorum 100", line, NAME))
+    records = [Srv("10.3.0.1", 80, 1, 100), Srv("10.3.0.2", 80, 1, 100), Srv("10.3.0.3", 80, 1, 5)]
+    for answer in (records, records[:2]):
+        lb.set_dns(NAME, *answer)
+        await lb.advance(6)
+    assert not [event for event in lb.events if event.kind == "quorum_lost"]
+    await lb.stop()
+    await lb.start()
+    await lb.advance(2)
+    assert await weights(lb) == {1: weight, 2: weight}

@@ -36,6 +36,7 @@ class Deployment:
         self.is_listed = False
         self.has_connections = False
         self.has_failed = False
+        self.has_served = False
         self.take("")
 
     def take(self, step):
@@ -53,7 +54,7 @@ class Deployment:
         if step == "exit" and self.has_connections:
             self.has_connections = False
             set_connections(self.lb, 1, 0)
-        if step == "listed":
+        if self.is_listed and not self.has_served:  # to the node, the first that works there is the server
             self.has_failed = False
 
     @property
@@ -75,8 +76,10 @@ class Deployment:
             assert not any(destination.weight for destination in written), "it was back for a moment"
         if self.phase == "ready" and self.is_listed:
             assert table.get(1), "a listed and working server gets no clients"
-            self.has_connections = True
+            self.has_connections = self.has_served = True
             set_connections(self.lb, 1, 5)
+        if self.phase == "ready" and self.has_served and not self.peers:
+            assert table.get(1), "a denial alone has removed a working server"
         assert all(table.get(peer) for peer in self.peers)
 
 

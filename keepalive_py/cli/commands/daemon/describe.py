@@ -103,8 +103,8 @@ def state_reason(server: Row) -> str:
         return f"flapping: penalty {server['penalty']:.1f}"
     if server["override"] is not None:
         return override_author(server["override"])
-    if state_of(server) == "waiting" and server.get("source", "").startswith("dns "):
-        return "DNS has not replied since the start, or the sorry server is in use"
+    if state_of(server) == "waiting" and server.get("awaits_dns"):
+        return "DNS has not replied since the start"
     if reason := idle_reason(server):
         return reason
     if server["slow_start_percent"] < 100:

@@ -1,0 +1,65 @@
+"""Turn the priorities and weights of SRV into the tiers and weights of members. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from keepalive_py.net import Endpoint
+from keepalive_py.pools.dns.answers import Record
+from keepalive_py.pools.members import Member
+
+__all__ = ["Ranking"]
+
+
+class Ranking:
+    """Compares all members of a pool by their last records, since an answer may have only some of them.
+
+    Name servers invent equal weights: Consul gives 1, and CoreDNS 100 divided by the number of pods. So a
+    weight counts only if an answer has had it beside another one. If it is the only one again, the pool's
+    weight replaces it, unless that is the default: the end of a canary would else cost the quorum."""
+
+    def __init__(self, saved: Iterable[Member] = ()) -> None:
+        self._records: dict[Endpoint, Record] = {}
+        self._chosen_weights = {member.weight for member in saved if member.weight is not None}
+
+    def note(self, records: Mapping[Endpoint, Record]) -> None:
+        self._records.update(records)
+        for weights in _weights_by_priority(records.values()).values():
+            if len(weights) > 1:
+                self._chosen_weights |= weights
+
+    def rank(self, members: Mapping[str, Member], pool_weight: int) -> dict[str, Member]:
+        """Return the members with their weights and tiers. A saved one stays as it is until it is listed."""
+        present = {member.endpoint for member in members.values()}
+        self._records = {
+            endpoint: record for endpoint, record in self._records.items() if endpoint in present
+        }
+        saved = [member for member in members.values() if member.endpoint not in self._records]
+        saved_weights = {member.weight for member in saved if member.weight is not None}
+        by_priority = _weights_by_priority(self._records.values())
+        self._chosen_weights &= saved_weights.union(*by_priority.values())
+        weighted = {
+            priority
+            for priority, weights in by_priority.items()
+            if self._are_meant(weights | saved_weights, pool_weight)
+        }
+        first_priority = min(by_priority, default=0)
+        ranked = dict(members)
+        for name, member in members.items():
+            record = self._records.get(member.endpoint)
+            if record is not None:
+                weight = record.weight if record.priority in weighted else None
+                ranked[name] = Member(member.endpoint, weight, is_backup=record.priority > first_priority)
+        return ranked
+
+    def _are_meant(self, weights: set[int], pool_weight: int) -> bool:
+        if weights == {0} or not weights & self._chosen_weights:  # all 0 say nothing (RFC 2782)
+            return False
+        return len(weights) > 1 or pool_weight == 1
+
+
+def _weights_by_priority(records: Iterable[Record]) -> dict[int, set[int]]:
+    weights: dict[int, set[int]] = {}
+    for record in records:
+        weights.setdefault(record.priority, set()).add(record.weight)
+    return weights
