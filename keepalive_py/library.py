@@ -96,12 +96,16 @@ def load(
     loaded = load_with_tokens(options if installed_includes else with_checkout(options))
     if loaded.config is None or loaded.errors:
         lines = SourceLines(FileSystem())
-        raise ConfigError("\n".join(render_text(each, lines) for each in loaded.errors or loaded.diagnostics))
+        raise ConfigError(
+            "\n".join(render_text(error, lines) for error in loaded.errors or loaded.diagnostics)
+        )
     services: dict[str, list[str]] = {}
     for vs in loaded.config.virtual_servers:
         servers = (rs_name(vs, rs.endpoint) for rs in vs.real_servers if not rs.is_pattern)
         services.setdefault(vs_name(vs), []).extend(servers)
-    warnings = (diagnostic_line(each) for each in loaded.diagnostics if each.severity is Severity.WARNING)
+    warnings = (
+        diagnostic_line(remark) for remark in loaded.diagnostics if remark.severity is Severity.WARNING
+    )
     return Configuration(services, loaded.files, (*warnings, *loaded.remarks), loaded)
 
 
@@ -167,7 +171,9 @@ class Control:
 
     async def servers(self, *, service: str | None = None) -> list[ServerStatus]:
         rows = (await self.get("/v1/servers", service=service))["servers"]
-        return [ServerStatus(**{each.name: row[each.name] for each in fields(ServerStatus)}) for row in rows]
+        return [
+            ServerStatus(**{field.name: row[field.name] for field in fields(ServerStatus)}) for row in rows
+        ]
 
     async def drain(
         self,

@@ -67,10 +67,10 @@ def _marked(operand: nodes.Expr) -> nodes.Expr:
     )
 
 
-def report(made: Rendered, marked_text: str) -> None:
+def report(rendered: Rendered, marked_text: str) -> None:
     """Remove empty values from the comments of `made`, and add a warning for each other place."""
     marked_lines = {line.replace(TAG, ""): line for line in marked_text.split("\n") if MARKS.search(line)}
-    lines = made.text.split("\n")
+    lines = rendered.text.split("\n")
     places: list[tuple[str, int | None]] = []
     for index, line in enumerate(lines):
         if line not in marked_lines:
@@ -79,7 +79,7 @@ def report(made: Rendered, marked_text: str) -> None:
         if COMMENT.search(pieces[0]):
             lines[index] = "".join(pieces).replace(TAG, "")
         else:
-            place = made.places[index] if index < len(made.places) else None
-            places.append(place or (made.files[0], None))
-    made.text = "\n".join(lines)
-    made.warnings += [TemplateError(EMPTY_VALUE, *place).warning() for place in dict.fromkeys(places)]
+            place = rendered.places[index] if index < len(rendered.places) else None
+            places.append(place or (rendered.files[0], None))
+    rendered.text = "\n".join(lines)
+    rendered.warnings += [TemplateError(EMPTY_VALUE, *place).warning() for place in dict.fromkeys(places)]

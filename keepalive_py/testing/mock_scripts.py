@@ -42,7 +42,7 @@ class MockScripts:
         if self._programs.mocks_scripts is not None:
             return self._programs.mocks_scripts
         if not self._programs.runs_checks:
-            return not any(isinstance(each, NetworkCheckConfig) for each in rs.checks)
+            return not any(isinstance(other, NetworkCheckConfig) for other in rs.checks)
         words = self._checkout.script(check.script).argv
         as_host = rf"(?:[\s=@\[]|//|/tcp/){re.escape(str(rs.endpoint.address))}(?![\w.])"
         return bool(re.search(as_host, " ".join(words))) and not any(map(self._is_own_file, words))

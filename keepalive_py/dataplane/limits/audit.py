@@ -86,7 +86,8 @@ class Auditor:
             self._crowding.forget(number)
         if above := [finding for finding in findings if finding.is_above_limit]:
             await self._table.use(partial(_reserve, above))
-            await asyncio.sleep(rules.unswept_time(max(each.service.vs.max_connections for each in above)))
+            largest = max(finding.service.vs.max_connections for finding in above)
+            await asyncio.sleep(rules.unswept_time(largest))
             await self._table.use(partial(_give_places, above, connections.idle))
         return cost
 

@@ -71,8 +71,10 @@ class OpenConnections:
         copies = {_encode(session) for session in kernel.synced()} if self.is_synced else set()
         established_time = kernel.established_time()
         for is_tracked in {service.is_tracked for service in services}:
-            by_key = {key: each for each in services if each.is_tracked == is_tracked for key in each.keys}
-            for session in kernel.tracked() if is_tracked else kernel.read():
+            alike = [service for service in services if service.is_tracked == is_tracked]
+            by_key = {key: service for service in alike for key in service.keys}
+            sessions = kernel.tracked() if is_tracked else kernel.read()
+            for session in sessions:
                 if session.protocol != Protocol.UDP and session.state not in UNFINISHED:
                     continue
                 left = self._time_left(session, established_time)

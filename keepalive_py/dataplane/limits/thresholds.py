@@ -27,7 +27,7 @@ UNREAD: Final = Problem(
 
 
 class ServerThresholds(Component):
-    """`table` returns what the dataplane has now."""
+    """Reports the servers that are at their `uthreshold`. `table` returns what the dataplane has now."""
 
     name = "thresholds"
 
@@ -56,7 +56,8 @@ class ServerThresholds(Component):
             if any(server.u_threshold for server in entry.destinations.values())
         }
         counters = await self._dataplane.counters() if pools else {}
-        were_full, self._full = self._full, set()
+        were_full = self._full
+        self._full = set()
         problems = []
         for key, pool in pools.items():
             counts = counters[key].destinations if key in counters else {}

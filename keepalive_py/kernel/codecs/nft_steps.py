@@ -23,7 +23,8 @@ def batches(items: Iterable[T], size_of: Callable[[T], int], bound: int) -> Iter
         size = size_of(item)
         if batch and total + size > bound:
             yield batch
-            batch, total = [], 0
+            batch = []
+            total = 0
         batch.append(item)
         total += size
     if batch:
