@@ -144,11 +144,15 @@ class NamedTable(NfTables):
         socket takes it. Otherwise see `nft_steps`: after an error, read what the table has."""
         creation = self.replacement() if old is None else []
         old = old or Objects()
-        messages = [*creation, *self.codec.changes(old, new)]
-        if bytes_of(messages) <= self.max_transaction:
-            self.transact(messages)
-        else:
-            self.transact_in_parts(itertools.chain([creation], steps(self.codec, old, new)))
+        messages = list(creation)
+        room = self.max_transaction - bytes_of(creation)
+        for message in self.codec.changes(old, new):
+            messages.append(message)
+            room -= len(message)
+            if room < 0:
+                self.transact_in_parts(itertools.chain([creation], steps(self.codec, old, new)))
+                return
+        self.transact(messages)
 
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
         """Make the table have just these objects; without chains, remove it. If only elements differ, the

@@ -44,6 +44,7 @@ NOT_IN_FORCE: Final = Problem(
     LIMITS.kind, "a limit of connections is not in force", remedy="mend that, or remove the limit"
 )
 NOT_AUDITED: Final = replace(NOT_IN_FORCE, what="the places of ended connections cannot be freed")
+INSTALLING: Final = Problem(LIMITS.kind, "the limits are still being installed", remedy="wait a few seconds")
 KEPT_PLACES: Final = Problem(
     LIMITS.kind,
     "`max_connections` is not in force",
@@ -109,6 +110,7 @@ class ServiceLimits(Component):
         if not self._services and self._table.kernel is None:
             self._condition.set(self._impossible)
             return
+        is_first = not self._wanted.chains
         self._attempted.clear()
         every = READ_INTERVAL if self._services else None
         await self._condition.keep(self._update, NOT_IN_FORCE, every=every, waits=False)
@@ -116,6 +118,8 @@ class ServiceLimits(Component):
             await self._audits.keep(self._audit, NOT_AUDITED, every=AUDIT_INTERVAL, waits=False)
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._attempted.wait(), RELOAD_PATIENCE)
+        if is_first and not self._attempted.is_set():
+            self._condition.set([*self._impossible, INSTALLING])
 
     async def follow_pools(self, change: PoolChange) -> None:
         """The rules depend on the methods of the servers, and a service by mark is known by its servers."""

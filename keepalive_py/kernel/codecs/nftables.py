@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 from keepalive_py.errors import WireError
@@ -122,6 +123,7 @@ def list_of(values: Iterable[str | bytes]) -> Nested:
     return Nested(b"".join([_encode(1, value) for value in values]))
 
 
+@lru_cache(maxsize=256, typed=True)  # the rules of many services repeat most of their expressions
 def expression(name: str, /, **values: Value) -> bytes:
     return nest(1, EXPRESSION(name=name, data=EXPRESSIONS[name](**values)))
 

@@ -1,8 +1,10 @@
 """Where `max_connections` and `max_connection_rate` cannot hold, a reload refuses them by name."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
+from until import until
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import load
@@ -11,6 +13,7 @@ from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane import DPVS, IPVS, MemoryDataplane
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
+from keepalive_py.dataplane.limits import component
 from keepalive_py.dataplane.limits.component import ServiceLimits
 from keepalive_py.dataplane.table_keeper import TableKeeper
 
@@ -50,6 +53,20 @@ async def test_a_forwarder_without_our_rules_refuses_a_limit(forwarder, keyword)
     assert limits._table.kernel is None
     await limits.close(keep_table=False)
     capabilities._condition.forget()
+
+
+async def test_limits_that_take_long_to_install_are_a_problem_meanwhile(monkeypatch):
+    monkeypatch.setattr(component, "RELOAD_PATIENCE", 0)
+    limits = create_limits(Capabilities(IPVS))
+    is_written = asyncio.Event()
+    monkeypatch.setattr(limits, "_write", is_written.wait)
+
+    await limits.configure(loaded("max_connection_rate 5").config)
+    assert [problem.kind for problem in limits._condition.problems] == ["limit_missing"]
+
+    is_written.set()
+    await until(lambda: not limits._condition.problems)
+    await limits.close(keep_table=False)
 
 
 async def test_udp_is_not_limited_beside_the_sync_daemon_of_ipvs():
