@@ -45,6 +45,7 @@ from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
+from keepalive_py.system import keeper
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
 
@@ -269,6 +270,8 @@ class Diagnosis(Component):
         return 0.0
 
     async def _inspect(self) -> float:
+        if keeper.current().rush.is_on:
+            return 0.0
         config, start = self._config, self._next_batch
         served = self._served.places(time.monotonic()) if self._served else ()
         self._inspected[start], cost = await self._in_thread(
@@ -287,10 +290,16 @@ class Diagnosis(Component):
         return cost
 
     async def _watch_connections(self) -> float:
+        if keeper.current().rush.is_on:
+            return 0.0
         table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
         results, cost = await self._in_thread(lambda: self._sample_connections(table, owned))
         self._count_handshakes(results, owned)
-        if self._refusals.watched and time.monotonic() >= self._counters_due:
+        if (
+            self._refusals.watched
+            and not keeper.current().rush.is_on
+            and time.monotonic() >= self._counters_due
+        ):
             began = time.process_time()
             self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
             self._counters_due = time.monotonic() + self._counters_pace.after(time.process_time() - began)

@@ -21,6 +21,7 @@ from keepalive_py.observer.targets import Members, Way, is_observable, names_of
 from keepalive_py.observer.totals import Totals
 from keepalive_py.observer.watch import Pools, Watch
 from keepalive_py.problem import Problem, Severity, merged, server_place
+from keepalive_py.system import keeper
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -187,6 +188,8 @@ class Observer(Component):
 
     async def _read(self) -> list[Problem]:
         totals = self.totals
+        if keeper.current().rush.is_on:
+            return list(self._lost_syns(totals))
         barred = await self._barred()
 
         def read(source: Source) -> tuple[Reading, float]:

@@ -300,6 +300,10 @@ class FailureDetector:
                 if others and target in others and self.members.of(suspect) and self.members.of(target):
                     self._on_other_server_passed(step, suspect, target, took)
 
+    def count_awaited(self) -> int:
+        """Return the number of targets that are suspected or have failed, and for which a client waits."""
+        return sum(target in self._active for target in self._waiting)
+
     def review_stuck(self, step: Step) -> None:
         """Remove the targets from `stuck` that serve again, or have no more clients."""
         for target, stuck in list(self.stuck.items()):
@@ -552,12 +556,17 @@ class FailureDetector:
         if fault is not Reason.TIMEOUT:  # its other ports answer at once, so they skip the queue
             unanswered |= {other for other in self._waiting if other.host == target.host}
         for other in sorted(unanswered - self._active.keys(), key=_in_order):
+            if other not in self._waiting and self._count_examinations() >= MAX_EXAMINATIONS:
+                continue  # its first client starts the examination
             if not self._has_served_nobody(step, other, since):
                 continue
             _, server = self._largest_pool_of(other)
             if not server.rs.is_backup:
                 ends_at = math.inf if other in self._waiting else step.now + PROBE_ONLY_EJECTION_TIME
                 self._begin_examination(step, other, ejection_ends_at=ends_at)
+
+    def _count_examinations(self) -> int:
+        return sum(self._states[target].stage not in EJECTING_STAGES for target in self._active)
 
     def _eject_failed(self, step: Step, target: Target, fault: Reason, since: float) -> None:
         state = self._states[target]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from keepalive_py.health.verdict import Failed, Reason, Verdict
@@ -13,6 +15,9 @@ from keepalive_py.observer.source import Source
 from keepalive_py.observer.targets import Target
 
 ATTEMPT_TIME: Final = 2 * MAX_ROUND_TRIP
+EXPIRY_STEP: Final = 0.05  # s by which an attempt may last longer
+
+Attempt = asyncio.Future[Verdict]
 
 
 class Prober:
@@ -23,7 +28,10 @@ class Prober:
         self._source = source
         self._on_result = on_result
         self._timers: dict[Target, asyncio.TimerHandle] = {}  # for the next attempt, or the timeout
-        self._attempts: dict[Target, set[asyncio.Task[None]]] = {}
+        self._attempts: dict[Target, set[Attempt]] = {}
+        # With the end of each attempt. One timer serves all: there can be a thousand a second.
+        self._deadlines = deque[tuple[float, Attempt]]()
+        self._expiry: asyncio.TimerHandle | None = None
 
     def start(self, probe: Probe) -> None:
         """A probe that is under way yields only to one that can time out."""
@@ -33,9 +41,12 @@ class Prober:
             self._timers[probe.target].cancel()
         self._send(probe, probe.attempts)
 
-    def cancel(self) -> list[asyncio.Task[None]]:
-        """End all probes without a result, and return the tasks that have yet to close their sockets."""
-        return [task for target in (*self._timers, *self._attempts) for task in self._end(target)]
+    def cancel(self) -> list[Attempt]:
+        """End all probes without a result, and return the attempts that have yet to close their sockets."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._deadlines.clear()
+        return [attempt for target in (*self._timers, *self._attempts) for attempt in self._end(target)]
 
     def _send(self, probe: Probe, left: int) -> None:
         """Each step takes a turn of the event loop, so a stall of this process is no timeout."""
@@ -45,29 +56,41 @@ class Prober:
         if not left:
             self._on_result(target, Failed(Reason.TIMEOUT), 0.0)
             return
-        self._attempts.setdefault(target, set()).add(loop.create_task(self._attempt(probe), name="probe"))
+        began = loop.time()
+        attempt = asyncio.ensure_future(self._source.connect(target, probe.rs))
+        attempt.add_done_callback(partial(self._on_attempt_ended, target, began))
+        self._attempts.setdefault(target, set()).add(attempt)
+        if not self._deadlines:
+            self._expiry = loop.call_later(ATTEMPT_TIME + EXPIRY_STEP, self._expire)
+        self._deadlines.append((began + ATTEMPT_TIME, attempt))
         pause = probe.seconds / probe.attempts
         if left > 1:
             self._timers[target] = loop.call_later(pause, self._send, probe, left - 1)
         elif probe.grace is not None:
             self._timers[target] = loop.call_later(pause + probe.grace, self._send, probe, 0)
 
-    async def _attempt(self, probe: Probe) -> None:
-        target = probe.target
-        clock = asyncio.get_running_loop().time
-        began = clock()
-        attempts = self._attempts[target]
-        try:
-            async with asyncio.timeout(ATTEMPT_TIME):
-                verdict = await self._source.connect(target, probe.rs)
-        except TimeoutError:
-            return
-        finally:
-            attempts -= {asyncio.current_task()}
-        self._end(target)
-        self._on_result(target, verdict, clock() - began)
+    def _expire(self) -> None:
+        loop = asyncio.get_running_loop()
+        while self._deadlines:
+            deadline, attempt = self._deadlines[0]
+            if deadline > loop.time():
+                self._expiry = loop.call_at(deadline + EXPIRY_STEP, self._expire)
+                return
+            self._deadlines.popleft()
+            attempt.cancel()
 
-    def _end(self, target: Target) -> set[asyncio.Task[None]]:
+    def _on_attempt_ended(self, target: Target, began: float, attempt: Attempt) -> None:
+        if attempt not in self._attempts.get(target, ()):  # its probe has ended meanwhile
+            return
+        self._attempts[target].remove(attempt)
+        if not self._attempts[target]:
+            del self._attempts[target]
+        if not attempt.cancelled():
+            verdict = attempt.result()
+            self._end(target)
+            self._on_result(target, verdict, attempt.get_loop().time() - began)
+
+    def _end(self, target: Target) -> set[Attempt]:
         if timer := self._timers.pop(target, None):
             timer.cancel()
         attempts = self._attempts.pop(target, set())

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import os
 import socket
 import struct
+from collections.abc import Awaitable
 from typing import Final
 
 from keepalive_py.config.blocks.check import NetworkCheckConfig
@@ -40,29 +42,51 @@ class Sockets:
             return address.is_loopback or router.getsockname()[0] == str(address)
         return False
 
-    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+    def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
+        """This needs no task, which would cost more than the handshake."""
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[Verdict] = loop.create_future()
+        opened = contextlib.ExitStack()
+        result.add_done_callback(lambda _: opened.close())
         try:
-            with self._open(target.way.family, socket.SOCK_STREAM) as probe, contextlib.ExitStack() as stack:
-                try:
-                    probe.bind((str(_source_of(rs) or ""), 0))
-                except OSError:  # the checks report that
-                    probe.bind(("", 0))
-                # A reset takes the place of the handshake's last ACK, so the application gets no connection.
-                # sshd and MySQL bar an address whose connections say nothing.
-                probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                if self._relay and target.virtual is not None and target.way.inner is target.way.family:
-                    stack.enter_context(self._relay.carrying(probe, target.virtual, rs))
-                await asyncio.get_running_loop().sock_connect(probe, (str(target.server), target.port))
-        except ConnectionResetError:
-            pass  # after the handshake
+            probe = opened.enter_context(self._open(target.way.family, socket.SOCK_STREAM))
+            _prepare(probe, rs)
+            if self._relay and target.virtual is not None and target.way.inner is target.way.family:
+                opened.enter_context(self._relay.carrying(probe, target.virtual, rs))
+            with contextlib.suppress(BlockingIOError):
+                probe.connect((socket.inet_ntop(target.way.family, target.host), target.port))
+            loop.add_writer(probe.fileno(), _on_answer, probe, result)
+            opened.callback(loop.remove_writer, probe.fileno())
         except (KeepaliveError, OSError) as error:
-            reason = REASONS.get(error.errno or 0) if isinstance(error, OSError) else None
-            return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
-        return PASSED
+            result.set_result(_verdict_of(error))
+        return result
 
     def _open(self, family: int, kind: int) -> socket.socket:
         return run_in(self._namespace, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))
+
+
+def _prepare(probe: socket.socket, rs: RealServer) -> None:
+    try:
+        probe.bind((str(_source_of(rs) or ""), 0))
+    except OSError:  # the checks report that
+        probe.bind(("", 0))
+    # A reset takes the place of the handshake's last ACK, so the application gets no connection.
+    # sshd and MySQL bar an address whose connections say nothing.
+    probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+def _on_answer(probe: socket.socket, result: asyncio.Future[Verdict]) -> None:
+    if not result.done():
+        number = probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        result.set_result(_verdict_of(OSError(number, os.strerror(number))) if number else PASSED)
+
+
+def _verdict_of(error: Exception) -> Verdict:
+    if isinstance(error, ConnectionResetError):  # after the handshake
+        return PASSED
+    reason = REASONS.get(error.errno or 0) if isinstance(error, OSError) else None
+    return Unknown(Reason.LOCAL_ERROR, str(error)) if reason is None else Failed(reason)
 
 
 def _source_of(rs: RealServer) -> Address | None:

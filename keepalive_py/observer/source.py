@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Collection, Mapping
 from typing import NamedTuple, Protocol
 
 from keepalive_py.config.model import Config, RealServer
@@ -48,7 +48,7 @@ class Source(Protocol):
     def is_local(self, rs: RealServer) -> bool:
         """Return whether the server is this node, whose packets are not seen."""
 
-    async def connect(self, target: Target, rs: RealServer) -> Verdict:
+    def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
         """Connect as a client would, without a timeout. Raises nothing."""
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:

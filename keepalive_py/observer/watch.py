@@ -24,6 +24,7 @@ from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.tasks import cancel_and_wait
 
 PROBLEM_TIME: Final = 10.0  # s
+RUSH_TARGETS: Final = 10  # failing at once, from which routine work yields
 UNEXAMINED: Final = Problem(
     "clients_unobserved",
     "cannot examine a server whose clients may fail",
@@ -90,6 +91,8 @@ class Watch:
         }
         with self._step() as step:
             self._detector.on_poll(step, waiting)
+        if self._detector.count_awaited() >= RUSH_TARGETS:
+            keeper.current().rush.prolong()
 
     def find_stuck(self) -> list[tuple[ServiceState, ServerState, Reason]]:
         """Return the servers that fail and still get clients."""

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from keepalive_py.problem import Problem
+from keepalive_py.system.pacing import Rush
 
 __all__ = ["Keeper", "current"]
 
@@ -34,6 +35,7 @@ class Keeper:
 
     def __init__(self) -> None:
         self.on_change: Callable[[], object] = lambda: None
+        self.rush = Rush()
         self.overload = Overload()
         self._held: dict[object, tuple[Problem, ...]] = {}
         self._errors: dict[str, tuple[str, float]] = {}
@@ -70,6 +72,7 @@ class Keeper:
     def forget_all(self) -> None:
         self._held.clear()
         self._errors.clear()
+        self.rush = Rush()
 
     @contextlib.contextmanager
     def use(self) -> Iterator[None]:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "Pace", "ProcessorClock"]
+__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "Pace", "ProcessorClock", "Rush"]
+
+RUSH_TIME: Final = 2.0  # s for which a rush outlasts its cause
+RUSH_PERIOD: Final = 60.0  # s
+MAX_RUSH_TIME: Final = 40.0  # s of each period; routine work has the rest in any case
 
 
 class Budget:
@@ -51,6 +56,31 @@ class Pace:
         if cost > 0:
             self._budget.note(self, cost, self.pause)
         return self.pause
+
+
+class Rush:
+    """A period in which clients wait for the daemon, so that routine work skips its turns.
+
+    A small share is not enough then: while a thread computes, the event loop has to wait for the interpreter
+    after each system call, and one reading of a large node's counters takes seconds."""
+
+    def __init__(self) -> None:
+        self._ends = -math.inf
+        self._period_ends = -math.inf
+        self._used = 0.0  # s of this period
+
+    @property
+    def is_on(self) -> bool:
+        return time.monotonic() < self._ends
+
+    def prolong(self) -> None:
+        now = time.monotonic()
+        if now >= self._period_ends:
+            self._period_ends = now + RUSH_PERIOD
+            self._used = 0.0
+        if self._used < MAX_RUSH_TIME:
+            self._used += now + RUSH_TIME - max(now, self._ends)
+            self._ends = now + RUSH_TIME
 
 
 class ProcessorClock:

@@ -49,7 +49,7 @@ def start_loop(work: Callable[[], Coroutine[Any, Any, None]], name: str) -> asyn
     return start_task(repeat(), name)
 
 
-async def cancel_and_wait(tasks: Iterable[asyncio.Task[Any]]) -> None:
+async def cancel_and_wait(tasks: Iterable[asyncio.Future[Any]]) -> None:
     """Cancel the tasks and wait for them. Their exceptions are discarded.
 
     One cancellation is not enough: `asyncio.wait_for` of Python 3.11 loses it if its own result arrives at

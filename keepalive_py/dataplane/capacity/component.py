@@ -235,6 +235,8 @@ class Capacity(Component):
         if self._has_unexplained_drops() and self._is_exact_survey_due():
             return True
         is_under_pressure = table_ratio >= PRESSURE_RATIO
+        if self._keeper.rush.is_on and not is_under_pressure:
+            return False
         return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
 
     def _is_exact_survey_due(self) -> bool:

@@ -32,6 +32,9 @@ MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
 SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
+# A counter as the kernel writes it without padding: its name, and the heads of its data and of its bytes.
+COUNTER_HEAD: Final = b"counter\0" + ATTRIBUTE.pack(28, 2) + ATTRIBUTE.pack(12, 1)
+COUNTER: Final = struct.Struct(">16xQ4xQ")
 # The numbers of nft(8) for a kind of expression, and its arguments: of `payload` the header and its field.
 VERDICT, CONCATENATION = 1, 13
 TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
@@ -383,6 +386,9 @@ def decode_content(raw: bytes) -> Content:
 
 def decode_counter(raw: bytes) -> tuple[int, int]:
     """Return the packets and bytes of an element."""
+    if (start := raw.find(COUNTER_HEAD)) >= 0 and len(raw) >= start + COUNTER.size:
+        octets, packets = COUNTER.unpack_from(raw, start)
+        return packets, octets
     counter = nft.EXPRESSION.read(ELEMENT.read(raw).get("expr", b""))
     values = nft.EXPRESSIONS["counter"].read(counter.get("data", b""))
     return nft.number_in(values, "packets"), nft.number_in(values, "bytes")

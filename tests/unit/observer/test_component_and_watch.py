@@ -16,7 +16,7 @@ from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Target, names_of
 from keepalive_py.observer.totals import service_keys
 from keepalive_py.observer.watch import Pools
-from keepalive_py.system import keeper
+from keepalive_py.system import keeper, pacing
 
 
 def service(hosts=(1, 2), keyword="redispatch", number=1, method="NAT"):
@@ -215,3 +215,19 @@ async def test_the_source_changes_with_what_the_kernel_can_do(node):
         await node.configure(service())
         histories.append(node.history)
     assert histories == [[], [], ["close", "create"], [], ["close", "create"], ["close"]]
+
+
+@pytest.mark.parametrize(("failing", "is_read"), [(9, True), (10, False)])
+async def test_the_counters_are_not_read_while_clients_wait_for_many_servers(
+    node, monkeypatch, failing, is_read
+):
+    monkeypatch.setattr(pacing, "time", SimpleNamespace(monotonic=lambda: node.clock.elapsed))
+    await node.configure(service(range(1, 21)))
+    node.failing = dict.fromkeys(range(1, failing + 1), Failed(Reason.REFUSED))
+    await node.clock.advance(1)
+    node.readings = 0
+    await node.clock.advance(10)
+    assert bool(node.readings) == is_read
+    node.failing = {}
+    await node.clock.advance(5)
+    assert node.readings

@@ -579,3 +579,11 @@ def test_probes_of_ejected_servers_yield_to_those_for_which_clients_wait(examine
     probes = node.poll(after=0.2).probes
     assert len(probes) == recovery_probes
     assert set(probed(probes)) <= set(node.ejected())
+
+
+@pytest.mark.parametrize(("busy", "count"), [(0, 8), (60, 4)])
+def test_servers_without_a_waiting_client_are_examined_only_while_there_is_room(busy, count):
+    node = Node(service(range(1, 11)), service(range(11, 80), port=443))
+    for target in node.targets[10 : 10 + busy]:
+        node.suspect(target)
+    assert len(node.examine(node.targets[0], SILENT, node.targets[1]).probes) == count

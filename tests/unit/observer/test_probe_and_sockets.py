@@ -6,7 +6,7 @@ import socket
 import struct
 from ipaddress import ip_address
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock, Mock, call
+from unittest.mock import MagicMock, Mock, call
 
 import pytest
 from strategies import loaded
@@ -106,8 +106,12 @@ def configuration(method="NAT", *lines, check="", virtual="192.0.2.1"):
 
 @pytest.fixture
 def host(monkeypatch):
-    """The one socket that is opened, and the event loop's `sock_connect`."""
-    host = SimpleNamespace(socket=MagicMock(), sock_connect=AsyncMock(), relay=MagicMock())
+    """The one socket that is opened, and an event loop for which it is ready at once."""
+    host = SimpleNamespace(
+        socket=MagicMock(), create_future=asyncio.Future, remove_writer=Mock(), relay=MagicMock()
+    )
+    host.add_writer = lambda _descriptor, callback, *arguments: callback(*arguments)
+    host.socket.getsockopt.return_value = 0
     host.socket.__enter__.return_value = host.socket
     for module in (sockets, local_sources):
         monkeypatch.setattr(
@@ -138,8 +142,19 @@ async def connect(host, method="NAT", check="", virtual="192.0.2.1"):
     ],
 )
 async def test_only_errors_from_the_network_count_against_a_server(host, error, verdict):
-    host.sock_connect.side_effect = error
+    host.socket.connect.side_effect = error
     assert await connect(host) == verdict
+    if number := getattr(error, "errno", None):  # the same as a later answer
+        host.socket.connect.side_effect = BlockingIOError
+        host.socket.getsockopt.return_value = number
+        assert await connect(host) == verdict
+
+
+async def test_a_cancelled_attempt_closes_its_socket(host):
+    host.add_writer = Mock()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(connect(host), 0.01)
+    assert (host.remove_writer.call_count, host.socket.__exit__.call_count) == (1, 1)
 
 
 async def test_a_probe_answers_the_syn_ack_with_a_reset(host):
@@ -148,7 +163,7 @@ async def test_a_probe_answers_the_syn_ack_with_a_reset(host):
         call(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0),
         call(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)),
     ]
-    host.sock_connect.assert_awaited_once_with(host.socket, ("10.0.0.1", 80))
+    host.socket.connect.assert_called_once_with(("10.0.0.1", 80))
 
 
 async def test_a_probe_comes_from_the_address_of_the_checks_if_the_node_has_it(host):
