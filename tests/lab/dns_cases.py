@@ -88,6 +88,7 @@ ALL_FEATURES = """
 global_defs {
     redispatch
     check_via_service
+    nftables_unowned  # nft 1.0.6 can cut its JSON short at an owned table
 }
 local_address_group bound {
     10.200.0.7 lo
