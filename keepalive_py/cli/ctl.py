@@ -167,8 +167,8 @@ def run(words: Sequence[str]) -> int:
         raise KeepaliveError(needs_linux(f"`{words[0]}`"))
     refuse_socket_option(parser, words)
     arguments = parser.parse_args(words)
-    if arguments.checks_only and arguments.first_word in HOST_COMMANDS:
-        parser.error(f"`{arguments.first_word}` works on this host itself, so it does not take --checks-only")
+    if arguments.checks_only and arguments.works_on_host:
+        parser.error("this command works on the host itself, so it does not take --checks-only")
     return int(arguments.run(arguments))
 
 
@@ -260,7 +260,7 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
     parser.add_argument(
         "--checks-only", action=UseChecksOnly, nargs=0, help="ask your `keepalive-py --checks-only`"
     )
-    top = parser.add_subparsers(title="commands", dest="first_word", metavar="COMMAND", required=True)
+    top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
     for command in commands(word):
         group, _, word = command.name.rpartition(" ")
@@ -278,7 +278,7 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
             parent = groups[group] if group else top
             below = parent.add_parser(word, help=command.help, description=sentence(command.help))
         command.arguments(below)
-        below.set_defaults(run=command.run)
+        below.set_defaults(run=command.run, works_on_host=command.name.split()[0] in HOST_COMMANDS)
     return parser
 
 
