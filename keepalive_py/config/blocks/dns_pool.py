@@ -108,7 +108,7 @@ class NameServerKind(Kind):
     def parse(self, line: LogicalLine) -> Endpoint:
         address = literal_address(only_word(line, "an IP address"))
         port = line.text(2)
-        if port is None and line.is_cut:  # dig and dnsmasq write ADDRESS#PORT
+        if port is None and re.match(r"#(?!53\b)\d+\b", line.cut_text):  # dig and dnsmasq write ADDRESS#PORT
             expected = f"a blank before the port or the comment, as in `nameserver {address} 8600`"
             raise BadValue(f"what follows `{address}` is a comment, and not a port", expected=expected)
         return Endpoint(address, DNS_PORT if port is None else PORT.read(port, 2))

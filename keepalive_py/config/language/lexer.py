@@ -182,7 +182,7 @@ class PlainLine(LogicalLine):
         self.raw, self.texts, self.brace, column, end_column = part
         self.span = Span(origin, number, column, end_column)
         self.keyword = self.texts[0]
-        self.is_cut = False
+        self.cut_text = ""
 
     @property
     def words(self) -> tuple[Word, ...]:  # type: ignore[override]

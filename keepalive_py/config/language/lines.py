@@ -26,13 +26,13 @@ class LogicalLine:
     """`words` is never empty. A brace line has the single word `{` or `}`, unquoted
     (`brace` is then that character, else ""). `raw` is the text that `words` was cut from,
     for keywords that read it with shell-like quoting (scripts, regex: see `quoting`).
-    `is_cut`: a comment begins within its last word."""
+    `cut_text` is a comment that begins within its last word."""
 
     words: tuple[Word, ...]
     raw: str
     span: Span
     brace: str = ""
-    is_cut: bool = False
+    cut_text: str = ""
 
     @property
     def keyword(self) -> str:

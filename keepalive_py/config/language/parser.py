@@ -199,7 +199,7 @@ class Parser:
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)
         known, value = self._shared.get(line.raw, (None, None))
-        if known is not keyword or line.is_cut:
+        if known is not keyword or line.cut_text:
             problems = self.diagnostics.count
             value = self._read(line, keyword, draft, keyword.kind)
             if (
@@ -223,7 +223,7 @@ class Parser:
             draft.invalid += (keyword.into,) if keyword.into not in draft.invalid else ()
             if (value := bad.used) is UNSET or bad.code == "extra-words":
                 return value
-        if line.is_cut or kind.surplus(line):
+        if line.cut_text or kind.surplus(line):
             self.diagnostics.extend(dropped_text(line, keyword, kind, draft))
         return value
 

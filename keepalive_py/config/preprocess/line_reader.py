@@ -171,7 +171,8 @@ class LineReader:
             )
         if line is not None:
             cut = self._physical_lines.cut
-            line.is_cut = cut is not None and cut == place.span(line.span.end_column, line.span.end_column)
+            if cut is not None and cut == place.span(line.span.end_column, line.span.end_column):
+                line.cut_text = self._physical_lines.cut_text
             yield line
 
     def _prepared(self, text: Text, place: PhysicalLine) -> Text | None:

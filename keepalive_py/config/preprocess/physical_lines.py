@@ -26,6 +26,7 @@ class PhysicalLines:
         self._diagnostics = diagnostics
         self._broken = 0
         self.cut: Span | None = None  # where a comment begins within a word of the last line
+        self.cut_text = ""  # that comment
         self._quote_reported: PhysicalLine | None = None
 
     def uncomment(self, line: str, file: OpenFile) -> Text | None:
@@ -36,6 +37,7 @@ class PhysicalLines:
         text, unclosed = uncomment(Text.of_line(line))
         end = text.ends[-1] if text.text else 0
         self.cut = file.place.span(end, end) if cuts_word(line, end - 1) else None
+        self.cut_text = "" if self.cut is None else line[end - 1 :]
         file.continued = text.text.endswith("\\") or line.rstrip(BLANKS).endswith("\\")
         if unclosed is not None:
             self.report_quote(unclosed, file.place)
