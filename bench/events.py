@@ -93,10 +93,11 @@ def play_events(node: CloudNode, turns: Mapping[Event, Iterator[int]]) -> None:
 
 
 def time_request(node: CloudNode) -> float:
+    """Ask for a resource that does not exist, so that the answer itself takes no time."""
     began = time.monotonic()
     with socket.socket(socket.AF_UNIX) as control:
         control.connect(str(node.daemon.control))
-        control.sendall(b"GET /v1/overrides HTTP/1.0\r\nHost: localhost\r\n\r\n")
+        control.sendall(b"GET /v1/missing HTTP/1.0\r\nHost: localhost\r\n\r\n")
         control.recv(1)
     return time.monotonic() - began
 
