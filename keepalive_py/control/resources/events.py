@@ -40,13 +40,7 @@ async def events(call: Call) -> Response:
     names = call.caller.services
     if not call.query["follow"]:
         latest = select(log.ring, kind, names)[-call.query["limit"] :]
-        boot = log.boot.encode()
-        rows = [
-            b'{"id":"%s-%d",%s' % (boot, entry.number, entry.json[1:])
-            async for batch in batches(latest)
-            for entry in batch
-        ]
-        return RawResponse(b'{"events":[' + b",".join(rows) + b"]}")
+        return RawResponse(await document(log, latest))
     if log.readers >= (MAX_READERS if names is None else MAX_READERS - RESERVED_READERS):
         raise unavailable(f"{log.readers} clients follow the events already", "close one of them")
     last = call.header.get("last-event-id")
@@ -54,12 +48,25 @@ async def events(call: Call) -> Response:
     return Stream(stream(log, start, kind, names), EVENT_STREAM)
 
 
+async def document(log: EventLog, entries: Sequence[Entry]) -> bytes:
+    """Encode entries as one JSON object. It can have a megabyte, so its parts are copied only once."""
+    head = b'{"id":"' + log.boot.encode() + b'-%d",'
+    parts = [b'{"events":[']
+    async for batch in batches(entries):
+        if len(parts) > 1:
+            parts.append(b",")
+        parts.append(b",".join([head % entry.number + entry.json[1:] for entry in batch]))
+    parts.append(b"]}")
+    return b"".join(parts)
+
+
 def select(entries: Iterable[Entry], kind: str, names: frozenset[str] | None = None) -> list[Entry]:
     """Return the entries of a kind, and of the virtual servers with these names."""
     if names is not None:
         entries = (entry for entry in entries if entry.service_name in names)
-    kinds = (kind,) if kind else ()
-    return [selected for entry in entries if (selected := entry.selected(kinds))]
+    if not kind:
+        return list(entries)
+    return [selected for entry in entries if (selected := entry.selected((kind,)))]
 
 
 async def stream(
