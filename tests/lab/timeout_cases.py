@@ -1,7 +1,7 @@
 """The entries of conntrack while there is room, for a module with the fixture `dataplane`."""
 
 import contextlib
-import json
+import re
 import socket
 
 import pytest
@@ -114,9 +114,17 @@ def test_an_upgrade_from_ports_in_turn_keeps_connections_and_removes_their_table
         return chain.node.output(["nft", "list", "tables"])
 
     def rules():
-        ruleset = json.loads(chain.node.output(["nft", "--json", "list", "ruleset"]))["nftables"]
-        digests = [(row["rule"]["chain"], row["rule"]["comment"]) for row in ruleset if "rule" in row]
-        return sorted(digests), sorted(row["ct timeout"]["name"] for row in ruleset if "ct timeout" in row)
+        """nft 1.0.6 can cut its JSON short at an owned table, so this reads the text."""
+        ruleset = chain.node.output(["nft", "list", "ruleset"])
+        digests = [
+            (name, comment)
+            for name, body in re.findall(r"(?ms)^\tchain (\S+) \{$(.*?)^\t\}", ruleset)
+            for comment in re.findall(r'(?m) comment "([^"]*)"$', body)
+        ]
+        timeouts = re.findall(r"(?m)^\tct timeout (\S+) \{", ruleset)
+        assert digests
+        assert timeouts
+        return sorted(digests), sorted(timeouts)
 
     installation = Installation(tmp_path / "installation", "349945e")
     chain.daemon.program = str(installation.bin / "keepalive-py")
