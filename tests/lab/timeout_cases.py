@@ -114,7 +114,7 @@ def test_an_upgrade_from_ports_in_turn_keeps_connections_and_removes_their_table
         return chain.node.output(["nft", "list", "tables"])
 
     def rules():
-        """nft 1.0.6 can cut its JSON short at an owned table, so this reads the text."""
+        """Read the text, because nft 1.0.6 can cut its JSON short at an owned table."""
         ruleset = chain.node.output(["nft", "list", "ruleset"])
         digests = [
             (name, comment)
