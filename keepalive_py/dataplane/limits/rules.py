@@ -230,7 +230,7 @@ class _ServiceChains:
         self._add_sets()
         self.ended = ""
         if self._size and service.has(Protocol.TCP):
-            self._freed = self._add_chain("freed", [self._note_churn()])
+            self._freed = self._add_chain("freed", [self._note_churn(), ACCEPT])
             self.ended = self._add_chain("ended", self._ends_by_reply())
         self._accept = ACCEPT
         if service.is_proxied:
@@ -402,8 +402,9 @@ class _ServiceChains:
     def _follow_tcp(self, family: Family) -> Iterator[bytes]:
         tcp = rule.only(family, Protocol.TCP)
         ends = rule.load(*rule.ENDS[family])
-        for freeing in self._free(family, ends):
-            yield tcp + IS_LAST + freeing
+        freeings = [tcp + freeing for freeing in self._free(family, ends)]
+        closing = self._add_chain(f"closing{DIGIT[family]}", [*freeings, ACCEPT])
+        yield tcp + IS_LAST + rule.jump(closing)
         yield from self._prolong(family)
 
     def _prolong(self, family: Family) -> Iterator[bytes]:
