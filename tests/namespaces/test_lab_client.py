@@ -52,9 +52,11 @@ def test_connections_that_hang_time_out(host: Namespace) -> None:
 def test_a_client_with_a_rate_continues_while_connections_hang(host: Namespace) -> None:
     listener = host.call(socket.create_server, ("", 80), backlog=1024)
     with Client(host, "127.0.0.1", 80, rate=100, timeout=60) as client, listener:
-        eventually(lambda: client.opened >= 50, within=30, what="50 open connections")
+        # In the client's thread, which counts a batch of connections before it opens them.
+        eventually(lambda: host.call(lambda: client.opened >= 50), within=30, what="50 open connections")
         assert not client.attempts
-    assert client.attempts[0].error == "Connection reset by peer"
+    earliest = sorted(client.attempts, key=lambda attempt: attempt.began)[:50]
+    assert {attempt.error for attempt in earliest} == {"Connection reset by peer"}
 
 
 def test_a_client_with_a_rate_catches_up_after_a_delay(host: Namespace) -> None:
