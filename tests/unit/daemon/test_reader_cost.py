@@ -6,6 +6,7 @@ import asyncio
 import json
 import socket
 import time
+import types
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -90,6 +91,20 @@ async def test_many_readers_cost_a_small_share_of_the_processor(
     assert len(computed) < READERS * QUESTIONS / 10
 
 
+@types.coroutine
+def with_own_time(coroutine):
+    """Return its result and its processor time, without that of the checks that run while it waits."""
+    seconds = 0.0
+    while True:
+        began = time.thread_time()
+        try:
+            awaited = coroutine.send(None)
+        except StopIteration as end:
+            return end.value, seconds + time.thread_time() - began
+        seconds += time.thread_time() - began
+        yield awaited
+
+
 async def test_resources_that_are_not_limited_cost_next_to_nothing(lb: Daemon) -> None:
     """Whatever the number of servers, and with a full journal."""
     journal = lb.balancer.event_log
@@ -106,9 +121,8 @@ async def test_resources_that_are_not_limited_cost_next_to_nothing(lb: Daemon) -
             call = Call(host, NOBODY, path={"file": "app.js"}, query={**query, **more})
             took = []
             for _ in range(3):
-                began = time.thread_time()
-                answer = await resource.handler(call)
-                took.append(time.thread_time() - began)
+                answer, seconds = await with_own_time(resource.handler(call))
+                took.append(seconds)
                 if isinstance(answer, Stream):
                     await answer.chunks.aclose()
             assert min(took) < INSTANT, resource.path
