@@ -36,7 +36,7 @@ def local_port(connection):
 def entry_of(chain, port, protocol="tcp", version=4):
     """Return the state and the seconds left of the connection with this local port."""
     command = ["conntrack", "-L", "-f", f"ipv{version}", "-p", protocol, "--reply-port-dst", str(port)]
-    words = chain.node.output(command).split()
+    words = chain.node.output([*command, "--orig-dst", VIP[version]]).split()  # a check may have the port
     return (words[3], int(words[2])) if words else ("", 0)
 
 
@@ -78,10 +78,22 @@ def test_a_closed_connection_keeps_its_entry_for_a_minute_and_a_half_closed_one_
 
 
 def test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_address(chain):
-    def seconds_left(version, server):
+    def checks(version, server):
+        """Return the state and the seconds left of each, by its source."""
         selection = ["-f", f"ipv{version}", "-p", "tcp", "-d", SERVERS[server][version], "--dport", str(PORT)]
-        lines = chain.node.output(["conntrack", "-L", *selection, "--state", "TIME_WAIT"]).splitlines()
-        return [int(line.split()[2]) for line in lines]
+        listing = chain.node.output(["conntrack", "-L", *selection])
+        rows = re.findall(r"(\d+) (\w+) src=(\S+) dst=\S+ sport=(\d+)", listing)
+        return {(address, port): (state, int(seconds)) for seconds, state, address, port in rows}
+
+    def seconds_left(version, server):
+        """Wait for new checks: in a slow start, the first ones come before the rules."""
+        earlier = checks(version, server)
+
+        def of_closed():
+            later = (entry for source, entry in checks(version, server).items() if source not in earlier)
+            return [seconds for state, seconds in later if state == "TIME_WAIT"]
+
+        return eventually(of_closed, within=20, what="checks")
 
     chain.node.add_addresses("lo", LOCAL[4])
     chain.run(
@@ -89,9 +101,9 @@ def test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_a
         service(6, weights=ONE, each=CHECK),
         service(4, 81, "check_from_local_address", weights={"b": 1}, each=CHECK),
     )
-    assert max(eventually(lambda: seconds_left(4, "a"), within=20, what="checks")) <= 2
-    assert max(eventually(lambda: seconds_left(6, "a"), within=20, what="checks")) <= 2
-    assert min(eventually(lambda: seconds_left(4, "b"), within=20, what="checks")) > 60
+    assert max(seconds_left(4, "a")) <= 2
+    assert max(seconds_left(6, "a")) <= 2
+    assert min(seconds_left(4, "b")) > 60
     client = chain.connect()
     port = local_port(client)
     client.close()

@@ -1,5 +1,6 @@
 """`keepalive-ctl sessions --follow` with the nftables dataplane, against what clients and servers saw."""
 
+import itertools
 import signal
 import socket
 import time
@@ -20,10 +21,13 @@ from keepalive_py.sessions.log.follower import Follower
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.messages import Settings
 
+# Lines are found by their client, and the kernel may choose one port for connections to two services.
+CLIENT_PORTS = itertools.count(20_000)
 
-def visit(chain, *target, **options):
+
+def visit(chain, *target):
     """Return the client's end and the name of the server of a connection that has ended."""
-    with chain.connect(*target, **options) as connection:
+    with chain.connect(*target, source=(CLIENT[4], next(CLIENT_PORTS))) as connection:
         return client_of(connection), ask(connection)[0]
 
 
