@@ -226,6 +226,15 @@ def take_notice(wire: Wire, happen: Callable[[], Any], wanted: Verdict) -> float
     return wire.reports[before][0] - began
 
 
+def require_timely_loss(wire: Wire, silence: Callable[[], Any]) -> None:
+    """The detection time begins with the last packet, which is older than INTERVAL if the next is late."""
+    session = wire.speaker.runners["peer"].session
+    heard_at = wire.ours.call(lambda: session.detection_deadline - session.detection_time)
+    before = len(wire.reports)
+    assert take_notice(wire, silence, LOST) <= DETECTION + SLACK
+    assert wire.reports[before][0] - heard_at >= DETECTION
+
+
 @pytest.mark.parametrize(
     ("theirs", "ours", "options"),
     [
@@ -248,8 +257,7 @@ def test_a_dead_neighbour_is_found_within_the_detection_time(wire: Wire) -> None
     wire.follow()
     wire.come_up()
     stop, go_on = signal.SIGSTOP, signal.SIGCONT
-    took = take_notice(wire, lambda: bird.process.send_signal(stop), LOST)
-    assert DETECTION - INTERVAL <= took <= DETECTION + SLACK
+    require_timely_loss(wire, lambda: bird.process.send_signal(stop))
     take_notice(wire, lambda: bird.process.send_signal(go_on), UP)
 
 
@@ -425,8 +433,7 @@ def test_a_neighbor_that_is_restarted_is_found_and_comes_up_again(wire: Wire, ki
         other.end()
         other.start()
 
-    took = take_notice(wire, restart, LOST)
-    assert DETECTION - INTERVAL <= took <= DETECTION + SLACK
+    require_timely_loss(wire, restart)
     wire.come_up()
     lost, up = (when for when, _ in wire.reports[-2:])
     assert up - lost <= 2 * IDLE_INTERVAL + SLACK
@@ -469,8 +476,7 @@ def test_frr_and_we_agree_about_every_change(wire: Wire) -> None:
     take_notice(wire, lambda: frr.say(*peer, "shutdown"), TOLD)
     take_notice(wire, lambda: frr.say(*peer, "no shutdown"), UP)
     bfdd = frr.processes[1]
-    took = take_notice(wire, lambda: bfdd.send_signal(signal.SIGSTOP), LOST)
-    assert DETECTION - INTERVAL <= took <= DETECTION + SLACK
+    require_timely_loss(wire, lambda: bfdd.send_signal(signal.SIGSTOP))
     take_notice(wire, lambda: bfdd.send_signal(signal.SIGCONT), UP)
     wire.ours.call(wire.speaker.apply, {})
     equal(frr.sees, "Down", within=DETECTION - INTERVAL + SLACK, what="FRR says Down")

@@ -748,6 +748,7 @@ def test_a_flow_has_an_entry_on_a_node_that_it_has_left_until_it_ends(pair, time
     def holders():
         return [bool(each.namespace.call(each.table.find, 4, *extract_ends([flow]))) for each in pair]
 
+    earliest_expiry = time.monotonic() + 6
     for member, seconds in zip(pair, (6, timeout_elsewhere), strict=True):
         member.add(flow)
         if seconds:
@@ -761,7 +762,7 @@ def test_a_flow_has_an_entry_on_a_node_that_it_has_left_until_it_ends(pair, time
             assert holders() == [True, True]
     else:
         equal(holders, [False, False], within=TIMEOUT, what="the end")
-        assert time.monotonic() > expiry - 0.1
+        assert time.monotonic() > earliest_expiry - 0.1
 
 
 @pytest.mark.parametrize("timeout", [30, 450, 600, 3600])
