@@ -149,15 +149,21 @@ async def test_all_nodes_go_back_if_a_later_one_fails(
         assert (node.directory / "shared.conf").read_text() == SERVERS
     order = re.findall(r"applying version 3 of .*/(lvs\d)/", output)
     assert order == ["lvs3", "lvs1", "lvs2"]
-    assert third.membership.status()["newest_version"]["is_complete"]
+    await until(lambda: third.membership.status()["newest_version"]["is_complete"])
+
+
+async def publish_and_stop(node: Node, nodes: Nodes) -> None:
+    """The node stops before its trial has ended, even if the stop comes later than SETTLE_TIME."""
+    with mock.patch.object(NodeTrial, "watch", side_effect=never):
+        assert await node.ctl("cluster", "config", "put", "--no-wait") == 0
+        await nodes.stop(node.name)
 
 
 async def test_the_others_wait_while_the_first_node_is_away(
     cluster: list[Node], nodes: Nodes, start: Start
 ) -> None:
     """It may be away because of the new version."""
-    assert await cluster[0].ctl("cluster", "config", "put", "--no-wait") == 0
-    await nodes.stop("lvs1")
+    await publish_and_stop(cluster[0], nodes)
     await until(lambda: "lvs1" not in cluster[1].membership.status()["nodes"])
     await asyncio.sleep(4 * SETTLE_TIME)
     assert [node.membership.status()["nodes"]["lvs2"]["version_running"] for node in cluster[1:]] == [0, 0]
@@ -185,8 +191,7 @@ async def test_one_operator_does_not_overwrite_another(start, capsys):
 async def test_a_file_of_an_older_version_is_published_only_by_force(start, nodes, capsys):
     first, second = await start("lvs1"), await start("lvs2")
     await until(lambda: len(first.membership.status()["nodes"]) == 2)
-    assert await first.ctl("cluster", "config", "put", "--no-wait") == 0
-    await nodes.stop("lvs1")
+    await publish_and_stop(first, nodes)
     write(second, SERVERS.replace("weight 1", "weight 3"))
     assert await second.ctl("cluster", "config", "put") == 1
     assert "the cluster has version 1" in capsys.readouterr().err
@@ -288,5 +293,5 @@ async def test_the_status_names_problems_and_missing_nodes(cluster: list[Node], 
     assert await first.ctl("cluster", "status", "--check") == 1
     assert re.search(r"(?m)^lvs3 .* missing ", capsys.readouterr().out)
     assert await first.ctl("cluster", "forget", "lvs3") == 0
-    await until(lambda: not second.membership.status()["missing_nodes"])
+    await until(lambda: not any(node.membership.status()["missing_nodes"] for node in (first, second)))
     assert await first.ctl("cluster", "status", "--check") == 0

@@ -86,9 +86,9 @@ def test_the_service_that_is_short_of_ports_gets_shorter_timeouts(site):
 
     chain = ["nft", "list", "map", "inet", "keepalive_py_timeouts", "timeouts_udp4"]
     eventually(lambda: "within_60s" in site.node.output(chain), within=30, what="the shorter timeout")
-    site.node.output(["conntrack", "-F"], limit=120)
-    site.daemon.send(signal.SIGSTOP)  # it would end the shorter timeout now
+    site.daemon.send(signal.SIGSTOP)  # with an empty table it would end the shorter timeout
     try:
+        site.node.output(["conntrack", "-F"], limit=120)
         assert Counts.total(site.load(1, 0, questions=10)).answered > 0
         assert 0 < max(seconds_left_of_udp_flows(site)) <= 60
     finally:
