@@ -82,6 +82,7 @@ async def test_an_empty_pool_a_bad_server_and_an_edit_do_not_concern_other_pools
         etcd.control("put", f"{KEYS}{name}:{port}", "{}")
     node = await start(nodes, form, "shop", "test")
     await until(lambda: pools(node) == [[1], [9]])
+    await until(lambda: all(service.quorum_up for service in node.daemon.runtime.balancer.services))
     options = node.daemon.runtime.options
     with open(options.template or options.config_file, "a") as file:  # noqa: ASYNC230
         file.write(SERVICE % (99, "real_server 127.0.0.99 1 {\n}\n"))

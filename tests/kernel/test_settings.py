@@ -3,6 +3,7 @@ of one daemon. `keepalived` beside it would need as many."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -85,6 +86,18 @@ def services() -> table.Table:
     return table.parse(inside("ipvsadm", "-Sn"))
 
 
+def wait_for_line(fifo: int, line: bytes) -> None:
+    """The daemon writes it after it has changed the table."""
+    received = bytearray()
+
+    def has_come() -> bool:
+        with contextlib.suppress(BlockingIOError):
+            received.extend(os.read(fifo, 4096))
+        return line in received
+
+    eventually(has_come, within=30, what=lambda: f"{line!r} in {received!r}")
+
+
 @pytest.mark.usefixtures("table_namespace")
 def test_one_life(tmp_path: Path) -> None:
     probes = Namespace("settings-probes")
@@ -132,7 +145,7 @@ def test_one_life(tmp_path: Path) -> None:
         lambda: "10.9.0.1:80" not in services()["TCP 10.99.0.1:80"].destinations, within=30, what="down"
     )
     for descriptor in listening:
-        assert b"RS [10.9.0.1]:tcp:80 [10.99.0.1]:tcp:80 DOWN\n" in os.read(descriptor, 4096)
+        wait_for_line(descriptor, b"RS [10.9.0.1]:tcp:80 [10.99.0.1]:tcp:80 DOWN\n")
         os.close(descriptor)
 
     # A reload at its time; the copies of what was read.

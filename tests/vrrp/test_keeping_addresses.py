@@ -38,7 +38,8 @@ def test_a_master_takes_back_an_address_that_another_host_has_claimed(pair, addr
         return STRANGER.hex(":") not in client.output(["ip", "neighbour", "show", plain])
 
     eventually(is_back, within=30, what=a.daemon.tail)
-    assert f"(V) 02:00:00:00:00:99 has claimed {plain}: repeating the gratuitous ARP" in a.daemon.lines()
+    line = f"(V) 02:00:00:00:00:99 has claimed {plain}: repeating the gratuitous ARP"
+    eventually(lambda: line in a.daemon.lines(), within=30, what=a.daemon.tail)
 
 
 @pytest.mark.parametrize(
@@ -55,9 +56,10 @@ def test_a_reload_to_unicast_keeps_the_master(pair, before):
         node.configure(instance("unicast_src_ip SELF\nunicast_peer {\nPEER\n}")(priority))
     for node, _ in nodes:
         node.daemon.reload()
+    for node, _ in nodes:
+        eventually(lambda node=node: "Reload complete" in node.daemon.lines(), within=60, what=pair.describe)
     time.sleep(4.5)  # a backup that hears nothing takes over
 
-    assert all("Reload complete" in node.daemon.lines() for node, _ in nodes)
     a, b = pair.a.record(), pair.b.record()
     assert (a.fifo, b.fifo) == ((), ())
     assert "10.0.0.100/24 eth0" in a.addresses
