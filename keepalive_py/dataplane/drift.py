@@ -64,8 +64,6 @@ class Drift:
 
     def update(self, steps: Sequence[Step], *, repairing: bool) -> None:
         """Take the steps that would undo the changes that a reading found."""
-        missing = {step.service.key for step in steps if isinstance(step, AddService)}
-        steps = [step for step in steps if isinstance(step, AddService) or service_of(step) not in missing]
         self.current = {str(step): step for step in steps}
         before, self.unrepaired = self.unrepaired, frozenset() if repairing else frozenset(self.current)
         new = [step for text, step in self.current.items() if text not in before]

@@ -108,12 +108,17 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
     delete(stale)
 
 
-def delete_unanswered(servers: Collection[tuple[bytes, int]], spared: Collection[tuple[bytes, int]]) -> None:
+def delete_unanswered(
+    servers: Collection[tuple[bytes, int]], spared: Collection[tuple[bytes, int]], *, in_ipvs: bool = True
+) -> None:
     """Delete the connections whose SYN these servers, given by address and port, have not answered, except
-    those of the `spared` services."""
+    those of the `spared` services.
+
+    The kernel can leave out the many unanswered checks and probes, unless the services are `in_ipvs`, which
+    does not mark its connections as translated."""
     delete(
         flow
-        for view in sessions.entries(only_unanswered=True)
+        for view in sessions.entries(only_translated=not in_ipvs, only_unanswered=True)
         if (flow := conntrack.decode(view, 0)) and (flow.server, flow.server_port) in servers
         if (flow.virtual, flow.virtual_port) not in spared and (flow.virtual, 0) not in spared
         if conntrack.decode_state(view, 0, len(view), flow.protocol)[0] == "SYN_SENT"

@@ -51,6 +51,10 @@ class TableKeeper:
         if self._layer is not None:
             self._layer.on_foreign_change = self._on_foreign_change
 
+    @property
+    def is_restoring_services(self) -> bool:
+        return self._restoring is not None
+
     def watch(self, table: NamedTable, namespace: str | None) -> None:
         """Have the table read again only when another program has changed it. Raises OSError."""
         monitor = self._layer.monitor if self._layer else None
@@ -91,7 +95,7 @@ class TableKeeper:
 
     async def _repair(self) -> None:
         for name in TABLES:
-            if self._restoring is not None and name in AFTER_SERVICES:
+            if self.is_restoring_services and name in AFTER_SERVICES:
                 continue
             if name in self._repairs and (now := time.monotonic()) >= self._due.get(name, 0):
                 repair, every = self._repairs[name]

@@ -27,12 +27,14 @@ from keepalive_py.health.events import Event
 from keepalive_py.plan.apply import apply
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import DeleteService, Step
-from keepalive_py.plan.table import ServiceKey, Table
-from keepalive_py.system import log
+from keepalive_py.plan.table import ServiceEntry, ServiceKey, Table
+from keepalive_py.system import keeper, log
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
 
 FIRST_RETRY_DELAY: Final = 5.0  # s from a refusal to the next reading; users' tests with the kit count on it
+RUSH_DELAY: Final = 2.0  # s by which a routine reading is put off while clients wait for the daemon
+RUSH_DIFFERENCES: Final = 100  # from which other routine work yields to the repair
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
 DesiredTable = Callable[[Iterable[int] | None], Iterator[Table]]
@@ -83,6 +85,8 @@ class TableMirror:
         written, found = self.owned_part(self.entries), self.owned_part(present)
         self.missing = frozenset() if repairing else frozenset(written.keys() - found.keys())
         self.entries = present if repairing else {**present, **written}
+        for key in written.keys() - found.keys():  # a missing service is one difference, whatever it had
+            written[key] = ServiceEntry(written[key].service)
         return diff(written, found)
 
     async def sync(self, desired: Table) -> int:
@@ -141,6 +145,10 @@ class ReadTimer:
     def start_retry(self) -> None:
         self._retry_delay = max(FIRST_RETRY_DELAY, next_pause(self._retry_delay))
         self._schedule(self._retry_delay)
+
+    def postpone(self) -> None:
+        self.cancel()
+        self._schedule(RUSH_DELAY)
 
     def on_success(self) -> None:
         """Begin with the shortest delay again after the next failure."""
@@ -253,6 +261,9 @@ class TableWriter:
 
     def _read_routinely(self) -> None:
         """Read the table at the timer. It stays in sync unless the reading finds work."""
+        if keeper.current().rush.is_on and not (self.error or self.refused):
+            self.read_timer.postpone()
+            return
         self.read_requested = True
         self._start_work()
 
@@ -346,7 +357,7 @@ class TableWriter:
             self.refused += refused
             self.read_timer.start_retry()
 
-    async def _sync_all(self, *, is_routine: bool = False) -> None:
+    async def _sync_all(self, *, is_routine: bool = False, is_urgent: bool = False) -> None:
         """Compare the whole table, in parts, so that the probes go on. Changes of health pass a routine
         comparison, which expects to find nothing."""
         if not is_routine:
@@ -359,6 +370,8 @@ class TableWriter:
         self.step_error_log.begin_pass()
         time_slice = TimeSlice()
         for part in self.desired(None):
+            if is_urgent:
+                keeper.current().rush.prolong()
             keys |= part.keys()
             batch |= part
             if is_routine or len(batch) >= getattr(self.dataplane, "min_batch", 1):
@@ -420,7 +433,7 @@ class TableWriter:
             self._latest_pass.set()
             await self._sync_all(is_routine=True)
         else:
-            await self._sync_all()
+            await self._sync_all(is_urgent=repairing and len(differences) >= RUSH_DIFFERENCES)
         await self._handle_foreign_services(present)
         self.read_timer.start()
 

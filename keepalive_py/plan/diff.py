@@ -77,10 +77,11 @@ def _local(
     if entry.local_addresses == others:
         return []
     excluded = frozenset(others)
-    return [
-        step(entry.service.key, address, entry.interfaces.get(address, ""))
+    interfaces = entry.interfaces
+    return [  # both are usually empty, and the hash of an address is slow
+        step(entry.service.key, address, interfaces.get(address, "") if interfaces else "")
         for address in entry.local_addresses
-        if address not in excluded
+        if not excluded or address not in excluded
     ]
 
 

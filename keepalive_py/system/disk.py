@@ -270,7 +270,9 @@ def start(
         return job
     with _lock:
         is_idle = name not in _queues
-        jobs = _queues.setdefault(name, _Queue(name))
+        if is_idle:
+            _queues[name] = _Queue(name)
+        jobs = _queues[name]
         if key in jobs.waiting:
             job = jobs.waiting.pop(key)
             job.work = work

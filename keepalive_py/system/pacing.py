@@ -42,20 +42,33 @@ FOLLOW_UP: Final = Budget(0.15)  # for work after a change, such as saving healt
 
 class Pace:
     """The pauses of one job. It runs every `interval` seconds, as far as its own `share` of a processor and
-    the `budget` allow."""
+    the `budget` allow, and at least once in `max_pause` seconds."""
 
-    def __init__(self, budget: Budget, *, share: float, interval: float) -> None:
+    def __init__(self, budget: Budget, *, share: float, interval: float, max_pause: float = math.inf) -> None:
         self.pause = interval  # after the last run
         self._budget = budget
         self.share = share
         self._interval = interval
+        self._max_pause = max_pause
+        self._due_at = -math.inf
 
     def after(self, cost: float) -> float:
         """Return the pause that follows a run of `cost` seconds."""
-        self.pause = max(self._interval, cost / min(self.share, self._budget.share_for(self)))
+        share = min(self.share, self._budget.share_for(self))
+        self.pause = min(max(self._interval, cost / share), self._max_pause)
+        self._due_at = time.monotonic() + self.pause
         if cost > 0:
             self._budget.note(self, cost, self.pause)
         return self.pause
+
+    @property
+    def remaining(self) -> float:
+        """The seconds that are left of the pause."""
+        return max(0.0, self._due_at - time.monotonic())
+
+    @property
+    def is_due(self) -> bool:
+        return not self.remaining
 
 
 class Rush:

@@ -17,11 +17,12 @@ from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions import kernel, proc
 from keepalive_py.sessions.model import Session
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 MAX_LINES: Final = 50_000  # of IPVS's list, whose cost grows with the square of its length
 READINGS: Final = 3  # of that list, which skips a line when a connection before it ends meanwhile
 MIN_PAUSE: Final = 5.0  # s between two searches
-PAUSE: Final = 100  # times the processor time of a search
+SHARE: Final = 0.01  # of a processor
 
 
 class BarredConnections:
@@ -30,18 +31,19 @@ class BarredConnections:
     def __init__(self, policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> None:
         self.may_exist = True
         self._policies, self._clients = policies, clients
-        self._began = self._due = time.monotonic()
+        self._began = time.monotonic()
+        self._pace = Pace(FOLLOW_UP, share=SHARE, interval=MIN_PAUSE)
 
     def search(self, ipvs_timeout: int | None) -> None:
         """Update `may_exist`, unless the last search was recent. `ipvs_timeout` is that of TCP, or None with
         the nftables dataplane. Raises KeepaliveError, OSError."""
-        if not self.may_exist or time.monotonic() < self._due:
+        if not self.may_exist or not self._pace.is_due:
             return
         began = time.thread_time()
         try:
             self.may_exist = self._in_conntrack() if ipvs_timeout is None else self._in_ipvs(ipvs_timeout)
         finally:
-            self._due = time.monotonic() + max(MIN_PAUSE, PAUSE * (time.thread_time() - began))
+            self._pace.after(time.thread_time() - began)
 
     def _in_conntrack(self) -> bool:
         flows = (conntrack.decode(view, 0) for view in kernel.entries(only_translated=True))

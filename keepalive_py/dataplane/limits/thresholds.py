@@ -14,9 +14,10 @@ from keepalive_py.dataplane.layer import Layer
 from keepalive_py.plan.table import Destination, ServiceKey, Table
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.pacing import ROUTINE, Pace
 
 MIN_INTERVAL: Final = 2.0  # s between two looks
-PAUSE: Final = 200  # times the processor time of a look
+SHARE: Final = 0.005  # of a processor
 MAX_INTERVAL: Final = 60.0  # s
 MAX_NAMED: Final = 5  # servers in a problem
 UNREAD: Final = Problem(
@@ -38,12 +39,12 @@ class ServerThresholds(Component):
         self._dataplane = dataplane
         self._table = table
         self._condition = Condition()
-        self._interval = MIN_INTERVAL
+        self._pace = Pace(ROUTINE, share=SHARE, interval=MIN_INTERVAL, max_pause=MAX_INTERVAL)
         self._full: set[tuple[ServiceKey, Destination]] = set()
 
     async def configure(self, config: Config) -> None:
         if self._in_ipvs:
-            await self._condition.keep(self._look, UNREAD, every=lambda: self._interval, waits=False)
+            await self._condition.keep(self._look, UNREAD, every=lambda: self._pace.pause, waits=False)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
@@ -71,7 +72,7 @@ class ServerThresholds(Component):
             if full:
                 self._full.update((key, server) for server in full)
                 problems.append(_problem(key, full, are_all=len(full) == len(pool)))
-        self._interval = min(max(MIN_INTERVAL, PAUSE * (time.thread_time() - began)), MAX_INTERVAL)
+        self._pace.after(time.thread_time() - began)
         return problems
 
 

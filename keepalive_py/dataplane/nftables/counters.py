@@ -56,6 +56,7 @@ class Statistics:
                     for new, old in zip(values, before.get(name, ZEROS), strict=True)
                 ]
                 for name, values in totals.items()
+                if values != before.get(name)
             }
 
     def _of_service(
@@ -93,6 +94,7 @@ def _read_totals(kernel: NamedTable, table: Table) -> Totals:
         for raw, (packets, octets) in kernel.counters(kind.packets).items():
             is_reply = bool(raw[-4])
             for name in (raw[:-4], raw[: kind.key_length]):
-                totals[kind.name, name][1 + is_reply] += packets
-                totals[kind.name, name][3 + is_reply] += octets
+                values = totals[kind.name, name]
+                values[1 + is_reply] += packets
+                values[3 + is_reply] += octets
     return totals

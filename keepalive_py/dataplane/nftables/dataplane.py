@@ -97,7 +97,6 @@ class DestinationNat:
         self._added: set[ServiceKey] = set()
         self._has_stale_counters = False
         self._prune_pace = Pace(FOLLOW_UP, share=PRUNE_SHARE, interval=0)
-        self._prune_at = 0.0
         self._sweeping: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()  # ends the pause between two sweeps
 
@@ -193,11 +192,7 @@ class DestinationNat:
         return bool(self._removed or self._added) or self._is_prune_due()
 
     def _is_prune_due(self) -> bool:
-        return (
-            self._has_stale_counters
-            and time.monotonic() >= self._prune_at
-            and not keeper.current().rush.is_on
-        )
+        return self._has_stale_counters and self._prune_pace.is_due and not keeper.current().rush.is_on
 
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again
@@ -207,7 +202,7 @@ class DestinationNat:
                 if self._is_prune_due():
                     _, cost = await timed_in_thread(self._namespace, self._prune_counters)
                     if cost > QUICK_PRUNE:
-                        self._prune_at = time.monotonic() + self._prune_pace.after(cost)
+                        self._prune_pace.after(cost)
 
     async def _sweep_and_pause(self) -> None:
         began = time.monotonic()

@@ -78,9 +78,10 @@ def dump_request(
     """Encode the request for the table of one address family, or of all. `only_translated` leaves out the
     connections that keep their destination, such as those of checks; kernels before 5.15 ignore it, and
     `only_unanswered` too."""
-    body = struct.pack("=HH", 8, _STATUS) + _DESTINATION_NAT.to_bytes(4) if only_translated else b""
+    status = _DESTINATION_NAT if only_translated else 0
+    body = _HEAD.pack(8, _STATUS) + status.to_bytes(4) if only_translated or only_unanswered else b""
     if only_unanswered:
-        body = _HEAD.pack(8, _STATUS) + bytes(4) + _HEAD.pack(8, _STATUS_MASK) + SEEN_REPLY.to_bytes(4)
+        body += _HEAD.pack(8, _STATUS_MASK) + (status | SEEN_REPLY).to_bytes(4)
     return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, body, family=family or 0, sequence=sequence)
 
 

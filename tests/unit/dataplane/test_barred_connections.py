@@ -53,8 +53,7 @@ def at_port(port):
 def listed(tmp_path, monkeypatch):
     """Returns a function that sets IPVS's connections, each a client and a port of 192.0.2.1."""
     monkeypatch.setattr(connections, "thread_net", lambda: tmp_path)
-    monkeypatch.setattr(connections, "MIN_PAUSE", 0)
-    monkeypatch.setattr(connections, "PAUSE", 0)
+    monkeypatch.setattr(connections.Pace, "is_due", True)
 
     def write(*ends):
         lines = (

@@ -3,7 +3,8 @@
 import asyncio
 
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.dataplane.writer import TableWriter
+from keepalive_py.dataplane.writer import RUSH_DELAY, TableWriter
+from keepalive_py.system.pacing import Rush
 from keepalive_py.system.tasks import cancel_and_wait
 
 PARTS = 100
@@ -30,4 +31,24 @@ async def test_a_change_passes_the_routine_comparison(monkeypatch):
     assert len(computed) < PARTS / 2
     await writer.wait_synced()
     assert len(computed) == PARTS + 1
+    await cancel_and_wait([task])
+
+
+async def test_the_routine_comparison_waits_for_the_end_of_a_rush(virtual_clock, monkeypatch):
+    computed = []
+
+    def desired(indexes):
+        computed.append(indexes)
+        yield {}
+
+    writer = TableWriter(MemoryDataplane(), desired, lambda events: None, print, interval=60)
+    task = asyncio.create_task(writer.run())
+    monkeypatch.setattr(Rush, "is_on", True)
+    writer.mark_dirty(7)
+    await virtual_clock.advance(71)
+    assert computed == [{7}]
+    monkeypatch.setattr(Rush, "is_on", False)
+    await virtual_clock.advance(RUSH_DELAY)
+    assert computed == [{7}, None]
+    writer.close()
     await cancel_and_wait([task])

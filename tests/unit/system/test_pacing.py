@@ -12,6 +12,16 @@ def test_a_job_alone_keeps_to_its_interval_and_its_share():
     assert [pace.after(cost) for cost in (0, 0.1, 1)] == [2, 2, 10]
 
 
+def test_a_job_is_due_after_its_longest_pause(monkeypatch):
+    monkeypatch.setattr(time, "monotonic", lambda: 100)
+    pace = Pace(Budget(0.5), share=0.1, interval=2, max_pause=30)
+    assert pace.is_due
+    pace.after(50)
+    assert (pace.remaining, pace.is_due) == (30, False)
+    monkeypatch.setattr(time, "monotonic", lambda: 131)
+    assert (pace.remaining, pace.is_due) == (0, True)
+
+
 def test_costly_jobs_share_the_budget_and_a_cheap_one_keeps_its_interval():
     budget = Budget(0.02)
     costs = {Pace(budget, share=0.01, interval=100): cost for cost in (0.01, 5, 20, 20, 300)}
