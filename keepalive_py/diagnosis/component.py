@@ -91,6 +91,8 @@ class Diagnosis(Component):
         self._looks: defaultdict[str, Condition] = defaultdict(Condition)  # by subject
         self._found: defaultdict[str, Condition] = defaultdict(Condition)  # by the look that found them
         self._paces: dict[str, Pace] = {}  # by subject
+        # These two read the counters of all servers, so a reload does not end their pauses.
+        self._suspects_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
         self._counters_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
@@ -102,7 +104,7 @@ class Diagnosis(Component):
         self._tracker, self._clients = HalfOpenTracker(), RecentClients()
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
-        self._refusals, self._counters_due = Refusals(self._dataplane.name), 0.0
+        self._refusals = Refusals(self._dataplane.name)
         self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
         self._unforwarded: dict[Family, int] = {}  # the counters when forwarding was first found off
         self._stamp = ""  # of the traffic at the last sample
@@ -295,14 +297,7 @@ class Diagnosis(Component):
         table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
         results, cost = await self._in_thread(lambda: self._sample_connections(table, owned))
         self._count_handshakes(results, owned)
-        if (
-            self._refusals.watched
-            and not keeper.current().rush.is_on
-            and time.monotonic() >= self._counters_due
-        ):
-            began = time.process_time()
-            self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
-            self._counters_due = time.monotonic() + self._counters_pace.after(time.process_time() - began)
+        await self._watch_refusals(table, owned)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:
             stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
@@ -313,6 +308,18 @@ class Diagnosis(Component):
         )
         self._set_problems("connections", merged((*problems, *self._refusals.problems())))
         return cost
+
+    async def _watch_refusals(self, table: Table, owned: frozenset[ServiceKey]) -> None:
+        if self._suspects_pace.is_due:
+            _, cost = await self._in_thread(
+                lambda: self._refusals.find_suspects(table, self._tracker, owned.__contains__)
+            )
+            self._tracker.reset.clear()
+            self._suspects_pace.after(cost)
+        if self._refusals.watched and self._counters_pace.is_due and not keeper.current().rush.is_on:
+            began = time.process_time()
+            self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
+            self._counters_pace.after(time.process_time() - began)
 
     def _count_handshakes(
         self, results: Counter[tuple[ServiceKey, Result]], owned: frozenset[ServiceKey]
@@ -345,8 +352,6 @@ class Diagnosis(Component):
                         if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
                     }
         self._stamp = stamp
-        self._refusals.find_suspects(table, self._tracker, owned.__contains__)
-        self._tracker.reset.clear()
         return results
 
     def _is_ours(self, key: ServiceKey, session: Session) -> bool:

@@ -102,9 +102,7 @@ class Observer(Component):
         else:
             sees_all_answers = session_replication_of(config.extensions) is None
             self._watch.configure(members, sees_all_answers=sees_all_answers, unchanged=unchanged)
-            lost = self.totals.lost
-            self.totals = Totals(config, members)
-            self.totals.lost = {service: lost[service] for service in services if service in lost}
+            self.totals = self.totals.after_reload(config, members)
         self._config = config
         self._blocks = {service: service.vs for service in services}
         self._alone = None
@@ -112,7 +110,11 @@ class Observer(Component):
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)
-        self._readings.start(self._read, UNOBSERVED, every=lambda: int(self._read_pace.pause))
+        is_due = self._read_pause() == READ_INTERVAL  # a reload does not end the long pause of a large node
+        self._readings.start(self._read, UNOBSERVED, every=self._read_pause, is_due=is_due)
+
+    def _read_pause(self) -> float:
+        return max(READ_INTERVAL, int(self._read_pace.remaining))
 
     def _find_unchanged(self, config: Config, services: Sequence[ServiceState]) -> set[ServiceState]:
         if not have_same_settings(self._config, config):

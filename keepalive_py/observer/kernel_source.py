@@ -54,6 +54,7 @@ class KernelSource(Sockets):
     ) -> None:
         super().__init__(relay)
         self._dataplane = dataplane
+        self._keeper = keeper
         self._reschedule = reschedule
         self._members = Members()
         self._base = Objects()
@@ -94,6 +95,8 @@ class KernelSource(Sockets):
         if any(service.vs.redispatch for service in members.services):
             mark = 1 << config.global_defs.mark_bit
             self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
+            if self._keeper.is_restoring_services:  # the test would repair this table before them
+                return
             is_heard = await self._table.use(partial(_hears, self._heartbeat))
             if not (is_heard or is_conntrack_full() or keeper.current().overload.is_table_full):
                 raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
@@ -171,10 +174,9 @@ class KernelSource(Sockets):
         exempt = self._shape.exempt if self._shape else ()
         spared = {(key.endpoint.address.packed, key.endpoint.port) for key in exempt if key.endpoint}
         if servers := {(target.server.packed, target.port) for target in targets if target.way.sees_answers}:
+            delete = partial(flows.delete_unanswered, servers, spared, in_ipvs=self._dataplane == IPVS)
             with short_switch_interval():
-                await asyncio.to_thread(
-                    run_in, self._namespace, lambda: flows.delete_unanswered(servers, spared)
-                )
+                await asyncio.to_thread(run_in, self._namespace, delete)
 
     async def close(self) -> None:
         for opened in (self._reader, self._heartbeat):

@@ -16,6 +16,7 @@ from keepalive_py.observer.targets import Target
 
 ATTEMPT_TIME: Final = 2 * MAX_ROUND_TRIP
 EXPIRY_STEP: Final = 0.05  # s by which an attempt may last longer
+MAX_BURST: Final = 4  # attempts of one probe in one turn of a busy event loop
 
 Attempt = asyncio.Future[Verdict]
 
@@ -39,7 +40,7 @@ class Prober:
             if probe.grace is None:
                 return
             self._timers[probe.target].cancel()
-        self._send(probe, probe.attempts)
+        self._send(probe, probe.attempts, asyncio.get_running_loop().time())
 
     def cancel(self) -> list[Attempt]:
         """End all probes without a result, and return the attempts that have yet to close their sockets."""
@@ -48,26 +49,37 @@ class Prober:
         self._deadlines.clear()
         return [attempt for target in (*self._timers, *self._attempts) for attempt in self._end(target)]
 
-    def _send(self, probe: Probe, left: int) -> None:
-        """Each step takes a turn of the event loop, so a stall of this process is no timeout."""
+    def _send(self, probe: Probe, left: int, due_at: float) -> None:
+        """Send the next of the attempts that are `left`, or report the timeout.
+
+        Each step takes a turn of the event loop, so a stall of this process is no timeout. But a late step
+        sends several attempts, or the clients would wait for dozens of turns just when those are long."""
         target = probe.target
         loop = asyncio.get_running_loop()
         self._timers.pop(target, None)
         if not left:
             self._on_result(target, Failed(Reason.TIMEOUT), 0.0)
             return
+        pause = probe.seconds / probe.attempts
+        missed = int((loop.time() - due_at) / pause) if pause else 0
+        for _ in range(min(1 + missed, MAX_BURST, left)):
+            self._begin_attempt(probe)
+            left -= 1
+        if not left:
+            if probe.grace is None:
+                return
+            pause += probe.grace
+        self._timers[target] = loop.call_later(pause, self._send, probe, left, loop.time() + pause)
+
+    def _begin_attempt(self, probe: Probe) -> None:
+        loop = asyncio.get_running_loop()
         began = loop.time()
-        attempt = asyncio.ensure_future(self._source.connect(target, probe.rs))
-        attempt.add_done_callback(partial(self._on_attempt_ended, target, began))
-        self._attempts.setdefault(target, set()).add(attempt)
+        attempt = asyncio.ensure_future(self._source.connect(probe.target, probe.rs))
+        attempt.add_done_callback(partial(self._on_attempt_ended, probe.target, began))
+        self._attempts.setdefault(probe.target, set()).add(attempt)
         if not self._deadlines:
             self._expiry = loop.call_later(ATTEMPT_TIME + EXPIRY_STEP, self._expire)
         self._deadlines.append((began + ATTEMPT_TIME, attempt))
-        pause = probe.seconds / probe.attempts
-        if left > 1:
-            self._timers[target] = loop.call_later(pause, self._send, probe, left - 1)
-        elif probe.grace is not None:
-            self._timers[target] = loop.call_later(pause + probe.grace, self._send, probe, 0)
 
     def _expire(self) -> None:
         loop = asyncio.get_running_loop()

@@ -39,6 +39,14 @@ class Totals:
         self._compared: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
 
+    def after_reload(self, config: Config, members: Members) -> Totals:
+        """Return totals whose comparisons begin anew. The sums and the findings stay until then."""
+        totals = Totals(config, members)
+        totals.begun = self.begun
+        totals.completed = self.completed
+        totals.lost = {service: self.lost[service] for service in members.services if service in self.lost}
+        return totals
+
     def change_members(self, members: Members, changed: Iterable[ServiceState]) -> None:
         """The sums of the `changed` services have other servers, so their comparison begins anew."""
         self._members = members

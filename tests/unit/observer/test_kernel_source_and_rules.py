@@ -73,7 +73,9 @@ class Node:
     async def start(self, text, dataplane="ipvs", version=4):
         self.dataplane = dataplane
         self.version = version
-        self.source = KernelSource(dataplane, None, Mock(), self.rescheduled.append)
+        self.source = KernelSource(
+            dataplane, None, Mock(is_restoring_services=False), self.rescheduled.append
+        )
         await self.reload(text)
 
     async def reload(self, text):
@@ -447,7 +449,9 @@ async def test_the_packets_of_dpvs_cannot_be_observed(node):
 
 async def test_only_the_clients_of_nat_with_redispatch_lose_their_entries_of_conntrack(node, monkeypatch):
     deletions = []
-    monkeypatch.setattr(kernel_source.flows, "delete_unanswered", lambda *sets: deletions.append(sets))
+    monkeypatch.setattr(
+        kernel_source.flows, "delete_unanswered", lambda *sets, in_ipvs: deletions.append(sets)
+    )
     await node.start(service("redispatch") + service(head="192.0.2.2 80") + service(head="fwmark 7"))
     direct = Target(node.way._replace(method=Forwarding.DR), bytes(12))
     await node.source.move_clients([direct], 0.25)

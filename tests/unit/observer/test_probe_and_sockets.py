@@ -58,6 +58,19 @@ async def test_the_syns_are_spread_and_silence_counts_only_with_a_grace(virtual_
     assert server.prober.cancel() == []
 
 
+@pytest.mark.parametrize(("lag", "bursts"), [(0.1, [1] * 12), (0.6, [1, 3, 3, 3, 2]), (9, [1, 4, 4, 3])])
+async def test_a_busy_loop_sends_the_same_syns_in_fewer_turns(virtual_clock, monkeypatch, lag, bursts):
+    loop = asyncio.get_running_loop()
+    call_later = loop.call_later
+    server = Server(virtual_clock)
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "call_later", lambda delay, *call: call_later(delay + lag, *call))
+        server.prober.start(BURST._replace(attempts=12, seconds=3.0))
+        await virtual_clock.advance(60)
+    assert [server.syns.count(moment) for moment in sorted(set(server.syns))] == bursts
+    assert server.results == [(pytest.approx(server.syns[-1] + 0.75 + lag), Failed(Reason.TIMEOUT), 0)]
+
+
 async def test_the_first_answer_ends_all_attempts(virtual_clock):
     server = Server(virtual_clock, 99, 0.125)
     server.prober.start(BURST)
