@@ -97,7 +97,7 @@ class Announcer(Component):
         """Withdraw the addresses that `config` does not have, while IPVS still serves them."""
         await self._condition.pause()
         block = block_of(config)
-        if self.task is not None:
+        if self.task is not None and self.task.vips.pool_change_to(config) is None:
             kept = set() if block is None else set(vips_of(config, block))
             if adopted := self.task.addresses.adopted:
                 kept |= adopted & served_addresses(config)  # the host gets them back

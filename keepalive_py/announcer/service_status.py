@@ -58,6 +58,15 @@ class ServiceStatusReader:
             if service in former._waiting_since and former._blocks.get(service) == service.vs:
                 self._waiting_since[service] = former._waiting_since[service]
 
+    @property
+    def is_current(self) -> bool:
+        return self._services is self._source.services()
+
+    def wait_anew(self, indexes: Collection[int]) -> None:
+        """Give the checks of these services their whole time, because a reload has changed them."""
+        for index in indexes:
+            self._waiting_since.pop(self._services[index], None)
+
     def note_blocks(self) -> None:
         """Remember the virtual servers before a reload changes them."""
         self._blocks = {service: service.vs for service in self._waiting_since}

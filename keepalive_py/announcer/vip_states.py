@@ -54,6 +54,7 @@ class VipStates:
         self._connections = connections
         self._reporter = reporter
         self._block = BgpAnnouncer()
+        self._config: Config | None = None  # None while the services are held
         self._vips: dict[Address, Vip] = {}
         self._services = self._status_reader()
         self._eligibilities: dict[Address, Eligibility] = {}
@@ -78,6 +79,11 @@ class VipStates:
     def configure(self, config: Config, block: BgpAnnouncer, of_host: Iterable[Address] = ()) -> None:
         """Take the addresses of a configuration. New ones that are announced already, by an earlier daemon or
         as addresses `of_host`, keep that state until they are evaluated."""
+        if (change := self.pool_change_to(config)) is not None and self._services.is_current:
+            self._services.wait_anew(change.indexes)
+            self.follow_pools(change)
+            return
+        self._config = config
         present = {**dict.fromkeys(of_host, VipState.ANNOUNCED), **self.announcement.vips}
         self._block = block
         former = self._services
@@ -106,8 +112,14 @@ class VipStates:
     def configured(self) -> Mapping[Address, Vip]:
         return self._vips
 
+    def pool_change_to(self, config: Config) -> PoolChange | None:
+        """Return the change if a reload alters only real servers. Other addresses then need no look."""
+        return None if self._config is None else PoolChange.between(self._config, config)
+
     def follow_pools(self, change: PoolChange) -> None:
         """A service uses its local addresses only while it has a server with FULLNAT."""
+        if self._config is not None:
+            self._config = change.config
         if change.alters(lambda config: [local_addresses(vs, config) for vs in config.virtual_servers]):
             self._local = local_routes_of(change.config, self._vips)
             self._is_decided = False
@@ -116,6 +128,7 @@ class VipStates:
         """Keep the status of the services until the next configuration. Uplinks and drains still count."""
         self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
         self._services.note_blocks()
+        self._config = None
 
     def _new_policy(self, address: Address, timing: Timing, state: VipState | None) -> VipPolicy:
         if state is None or state not in VISIBLE:

@@ -7,6 +7,7 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -132,6 +133,7 @@ def route_of(network: Network) -> Route:
     return network.network_address if network.prefixlen == network.max_prefixlen else network
 
 
+@lru_cache(maxsize=8192)  # each poll lists the same routes
 def parse_route(text: str) -> Route | None:
     try:
         return route_of(ip_network(text))

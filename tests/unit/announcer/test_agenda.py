@@ -36,18 +36,25 @@ bgp_announcer {
 """ + "".join(SERVICE.format(number=number, port=port) for number in NUMBERS for port in PORTS)
 
 
+def with_weight(number, weight):
+    head = f"real_server 10.0.0.{number} 80 {{"
+    return CONFIG.replace(head, f"{head}\nweight {weight}")
+
+
 async def play(mock_daemon, seed):
     lb = await mock_daemon(CONFIG)
     chance = random.Random(seed)
     drained = set()
     seen = []
-    for _ in range(60):
+    for turn in range(60):
         number = chance.choice(NUMBERS)
         if chance.random() < 0.15:
             await (lb.undrain if number in drained else lb.drain)(f"192.0.2.{number}")
             drained ^= {number}
         else:
             chance.choice((lb.fail, lb.recover, lb.recover))(f"10.0.0.{number}:{chance.choice(PORTS)}")
+        if turn % 10 == 9:
+            await lb.reload(with_weight(number, turn // 10 % 3))
         await lb.advance(chance.uniform(0.1, 3))
         rows = lb.announcer.status()["vips"].values()
         # The text begins with the time of day at which damping ends.
@@ -61,13 +68,15 @@ async def play(mock_daemon, seed):
 @pytest.mark.parametrize("seed", HISTORIES)
 async def test_no_change_needs_the_safety_net(mock_daemon, monkeypatch, seed):
     monkeypatch.setattr(agenda, "ROUTINE_COUNT", len(NUMBERS))
-    expected = await play(mock_daemon, seed)
+    with monkeypatch.context() as patch:
+        patch.setattr(VipStates, "pool_change_to", lambda *_: None)
+        expected = await play(mock_daemon, seed)
     assert len({state for states, _ in expected for state in states.values()}) >= 3
     monkeypatch.setattr(agenda, "ROUTINE_COUNT", 0)
     assert await play(mock_daemon, seed) == expected
 
 
-async def test_a_failure_has_only_its_own_address_evaluated(mock_daemon, monkeypatch):
+async def test_a_reload_and_a_failure_have_only_their_own_address_evaluated(mock_daemon, monkeypatch):
     monkeypatch.setattr(agenda, "ROUTINE_COUNT", 0)
     lb = await mock_daemon(CONFIG)
     await lb.advance(20)
@@ -79,6 +88,7 @@ async def test_a_failure_has_only_its_own_address_evaluated(mock_daemon, monkeyp
         evaluate(self, address, *arguments, **options)
 
     monkeypatch.setattr(VipStates, "_evaluate", record)
+    await lb.reload(with_weight(2, 5))
     for port in PORTS:
         lb.fail(f"10.0.0.2:{port}")
     await lb.advance(10)
