@@ -144,7 +144,6 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
 }  # fmt: skip
 UNTESTED: Final = "could not be tried"  # result of a module's test
 GAUGES: Final = ("active_connections", "inactive_connections", "persistent_connections")
-ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
 class Exposition:
@@ -197,6 +196,7 @@ class Exposition:
         return CompressedBody(*(body for blocks in self._blocks.values() for body in blocks.values()))
 
 
+@cache
 def full_name(name: str) -> str:
     return name if name.startswith(UNPREFIXED) else PREFIX + name
 
@@ -206,7 +206,11 @@ def number(value: float) -> str:
 
 
 def labelled(**values: object) -> str:
-    return ",".join(f'{name}="{str(value).translate(ESCAPES)}"' for name, value in values.items())
+    return ",".join(f'{name}="{escaped(str(value))}"' for name, value in values.items())
+
+
+def escaped(text: str) -> str:
+    return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")
 
 
 def daemon_metrics(out: Exposition, state: Json) -> None:

@@ -88,6 +88,7 @@ class ControlBackend:
         processor_time: Callable[[], float] = time.process_time,
     ) -> None:
         self.response_cache = ResponseCache(processor_time)
+        self._cached_for = configurations.applied_at
         self.webhooks: Callable[[], Mapping[str, Any]] = dict
         self.create_team_backend: Callable[[frozenset[str]], Any]  # the assembly sets it
         self.config_source = config_source
@@ -106,6 +107,9 @@ class ControlBackend:
         return cast(Backend, self.create_team_backend(names))
 
     async def refresh(self) -> None:
+        if self._cached_for != self._configurations.applied_at:  # by a signal, for example
+            self._cached_for = self._configurations.applied_at
+            self.response_cache.clear(forgives=True)
         await self._components.refresh()
 
     def unready_reasons(self) -> list[str]:

@@ -29,12 +29,14 @@ from keepalive_py.sessions.model import Filter, ServiceRange, Session
 READ_INTERVAL: Final = 0.1  # s; many reports at once cost less than each alone
 STOP_TIME: Final = 5.0  # s for the reports that are queued at the end
 NAMES_TIMEOUT: Final = 0.5  # s for which the log waits for the daemon
+URGENT_TIMEOUT: Final = 3.0  # s, at the start and for new services, whose lines need the answer
 OVERVIEW_TIMEOUT: Final = 5.0  # s, once the daemon has answered
 # The pause between two questions for a reload is so many times the duration of the last, up to MAX_PAUSE.
 PAUSE: Final = 100
 MAX_PAUSE: Final = 1.0  # s
-SHARED_TIME: Final = 5.0  # s for which the daemon may repeat an overview from before a reload
+SHARED_TIME: Final = 5.0  # s for which an older daemon may repeat an overview from before a reload
 FAILURE_PAUSE: Final = 10  # times the duration of a question that has failed
+MAX_FAILURE_PAUSE: Final = 10.0  # s
 
 
 class ServiceNames:
@@ -58,7 +60,7 @@ class ServiceNames:
         if began < self._due and not is_urgent:
             return
         try:
-            running = Client(self._control, NAMES_TIMEOUT).get("/v1/config")
+            running = Client(self._control, URGENT_TIMEOUT if is_urgent else NAMES_TIMEOUT).get("/v1/config")
             pause = min(PAUSE * (time.monotonic() - began), MAX_PAUSE)
             version = running.get("applied_at"), running.get("reloading")
             has_changed = is_urgent or version != self._version
@@ -67,7 +69,7 @@ class ServiceNames:
                 self._version = version
                 self._read_again_at = began + SHARED_TIME if has_changed else math.inf
         except KeepaliveError:
-            pause = FAILURE_PAUSE * (time.monotonic() - began)
+            pause = min(FAILURE_PAUSE * (time.monotonic() - began), MAX_FAILURE_PAUSE)
         self._due = time.monotonic() + pause
 
     def _read(self, client: Client) -> None:

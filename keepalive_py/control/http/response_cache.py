@@ -85,6 +85,7 @@ class ResponseCache:
         self._processor_time = processor_time
         self._entries: dict[Hashable, Entry] = {}
         self._started = 0
+        self._forgiven = 0  # the responses up to this number cost their readers nothing
         self._sending = asyncio.Lock()
         self._lanes: dict[str, Lane] = {}
 
@@ -115,6 +116,7 @@ class ResponseCache:
         Readers have paid for the use of these responses, so an operator's change `forgives` their debts. That
         of a team does not, or its token could end its own."""
         if forgives and self._entries:
+            self._forgiven = self._started
             for lane in self._lanes.values():
                 lane.forgive()
         self._entries.clear()
@@ -148,14 +150,18 @@ class ResponseCache:
             entry = self._find(key, after)
             if entry is None:
                 self._started += 1
-                task = asyncio.get_running_loop().create_task(self._compute(key, compute, charged))
+                task = asyncio.get_running_loop().create_task(
+                    self._compute(key, self._started, compute, charged)
+                )
                 task.add_done_callback(retrieve_exception)
                 for busy in (lane, *charged):
                     busy.running = task
                 entry = self._entries[key] = Entry(self._started, task)
             return entry
 
-    async def _compute(self, key: Hashable, compute: Compute, charged: tuple[Lane, ...]) -> RawResponse:
+    async def _compute(
+        self, key: Hashable, number: int, compute: Compute, charged: tuple[Lane, ...]
+    ) -> RawResponse:
         """Compute a response and charge its processor time. That is measured for the whole process, to
         include threads; it also includes the checks that ran meanwhile, so readers slow down on a busy
         processor."""
@@ -166,7 +172,7 @@ class ResponseCache:
             lifetime = max(MIN_LIFETIME, cost / CALLER_SHARE) if cost >= MIN_COST else 0.0
             return response
         finally:
-            for lane in charged:
+            for lane in charged if number > self._forgiven else ():
                 lane.charge(self._processor_time() - began)
             self._keep(key, lifetime)
 

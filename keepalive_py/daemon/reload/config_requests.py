@@ -42,6 +42,10 @@ class ConfigRequests:
         self._reloader = reloader
         self._trials = trials
 
+    @property
+    def applied_at(self) -> float:
+        return self._reloader.applied_at
+
     def reload_state(self) -> ReloadState:
         reloader = self._reloader
         generation, rejected = reloader.history.current, reloader.rejected

@@ -155,6 +155,20 @@ async def test_only_the_change_of_an_operator_ends_the_debt_for_a_discarded_answ
     assert scrape.result() == b"2"
 
 
+@pytest.mark.parametrize("is_operator", [True, False])
+async def test_the_same_holds_for_an_answer_that_is_being_computed(expensive, clock, is_operator):
+    expensive.cost = 2.5
+    first = asyncio.create_task(expensive.ask("a"))
+    await clock.advance(1)
+    expensive.cache.clear(forgives=is_operator)
+    await clock.advance(2)
+    second = asyncio.create_task(expensive.ask("a"))
+    await clock.advance(3)
+    assert second.done() == is_operator
+    await clock.advance(30)
+    assert (first.result(), second.result()) == (b"1", b"2")
+
+
 async def test_a_reader_who_leaves_frees_no_processor_for_the_next_answer(
     expensive: Expensive, clock: VirtualClock
 ) -> None:

@@ -91,6 +91,17 @@ async def test_many_readers_cost_a_small_share_of_the_processor(
     assert len(computed) < READERS * QUESTIONS / 10
 
 
+async def test_a_reload_that_the_api_has_not_asked_for_ends_the_shared_answers(lb, port, monkeypatch):
+    monkeypatch.setattr("keepalive_py.control.http.response_cache.MIN_LIFETIME", 600)
+    monkeypatch.setattr("keepalive_py.control.http.response_cache.MIN_COST", 0)
+    computed = []
+    preview = ConfigRequests._load
+    monkeypatch.setattr(ConfigRequests, "_load", lambda *call: computed.append(call) or preview(*call))
+    assert (await ask(port, 0), await ask(port, 0), len(computed)) == (200, 200, 1)
+    assert await lb.reload()
+    assert (await ask(port, 0), len(computed)) == (200, 2)
+
+
 @types.coroutine
 def with_own_time(coroutine):
     """Return its result and its processor time, without that of the checks that run while it waits."""
