@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, cast
 
 from keepalive_py.announcer.component import Announcer, block_of
@@ -77,6 +77,7 @@ from keepalive_py.observer.component import Observer
 from keepalive_py.observer.local_sources import LocalSources
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.watch import Pools
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.pools.server_health import health_of
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import late_imports, log
@@ -129,16 +130,18 @@ class Assembly:
             host=host,
             log_each_check=options.log_detail > 0,
             event_log=event_log,
+            on_change=self._wake_announcer,
+            withheld=self._withheld_services,
         )
         writer = balancer.writer
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         capabilities = Capabilities(forwarder := forwarder_of(dataplane))
         self._settings = KernelSettings(dataplane, state, capabilities)
         self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
-        self._pools = LivePools(reloader, balancer, state, host.open_resolver)
+        self.pools = LivePools(reloader, balancer, state, host.open_resolver)
 
         # The virtual addresses.
-        modules = host.create_module_keeper(state, lambda: balancer.on_change())
+        modules = host.create_module_keeper(state, self._wake_announcer)
         source = ServiceSource(
             clock=basic.engine.clock,
             services=lambda: balancer.services,
@@ -159,14 +162,14 @@ class Assembly:
             source, dataplane, drift, event_log, balancer.statistics.events, node, host.open_rtnetlink,
             host.open_routing_daemon,
         )  # fmt: skip
-        balancer.on_change = announcer.wake
+        self._announcer = announcer
         bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
         self._holders = announcer, vrrp, bound
 
         # The clients.
         tables = TableKeeper(dataplane, writer.wait_written)
         access = AccessLists(writer, source.fwmarks, capabilities, tables)
-        balancer.desired.withheld = access.withheld
+        self._access = access
         limits = ServiceLimits(dataplane, capabilities, tables)
         relay = Relay(dataplane.name, capabilities, tables, basic.engine)
         observer = Observer(
@@ -214,8 +217,8 @@ class Assembly:
             ),
             host.open_gateway,
         )
-        cluster_drains = ClusterDrains(balancer)
-        description.completed_drains, cluster_drains.on_change = cluster_drains.completed, self._tell_cluster
+        cluster_drains = ClusterDrains(balancer, self._tell_cluster)
+        description.completed_drains = cluster_drains.completed
 
         # The readers.
         context = SnapshotContext(balancer, self.components, basic.started_at)
@@ -268,7 +271,7 @@ class Assembly:
             bound,
             self._beside,
             cluster,  # after the overrides, which it changes
-            self._pools,
+            self.pools,
             IgnoredSettings(running, dataplane.service_options),
             basic.reload_time,
             basic.auto_priority,
@@ -316,7 +319,7 @@ class Assembly:
 
     async def start(self, running: Components) -> None:
         """Start the table, the checks, and the components that are not `running` yet."""
-        await self._pools.start()
+        await self.pools.start()
         basic, balancer, config = self._basic, self.balancer, self.balancer.running.config
         basic.node.holders[:], basic.node.on_change = self._holders, self._tell_cluster
         basic.vrrp.connect(balancer.event_checks.bfd, lambda: balancer.services, self._settings.on_vrrp_role)
@@ -352,6 +355,14 @@ class Assembly:
     async def close(self) -> None:
         await self.balancer.writer.dataplane.close()
         self._claim.give_up()
+
+    # The parts that are made first reach the later ones through these methods.
+
+    def _wake_announcer(self) -> None:
+        self._announcer.wake()
+
+    def _withheld_services(self) -> Collection[ServiceKey]:
+        return self._access.withheld()
 
     def _tell_cluster(self) -> None:
         self.cluster.on_events(())

@@ -116,7 +116,6 @@ class LivePools(Component):
             await self._restore(running.written)
         await self._review(list(self._rosters.by_key), {})
         running.replace(loaded, self._rosters.effective())
-        self._reloader.fill_pools = self._fill
 
     async def _restore(self, written: Config) -> None:
         """Begin with the saved servers. The table may have newer ones, or there may be no state directory."""
@@ -146,7 +145,7 @@ class LivePools(Component):
                     roster.restore(Leaver(server, self._now()))
             await time_slice.checkpoint()
 
-    async def _fill(self, loaded: LoadedConfig, is_reload: bool) -> Config:
+    async def fill(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
         """Return what is to run for a new configuration. The caller holds the lock of the reloader."""
         await self._review(self._configure_rosters(loaded, is_reload=is_reload), {})
         return self._rosters.effective()

@@ -202,7 +202,7 @@ class DaemonRuntime:
                 await self.components.configure(self.running.config)
             else:
                 await self.assembly.adopt()
-                self.reloader.use(self.assembly.components, self.assembly.balancer)
+                self.reloader.use(self.assembly.components, self.assembly.balancer, self.assembly.pools)
                 await self.assembly.start(Components())
             await self.reloader.on_started()
 
@@ -244,7 +244,7 @@ class DaemonRuntime:
             except (KeepaliveError, OSError) as error:
                 raise KeepaliveError(f"cannot open the dataplane: {error}") from None
             self.assembly, running = assembly, self.components
-            self.reloader.use(assembly.components, assembly.balancer)
+            self.reloader.use(assembly.components, assembly.balancer, assembly.pools)
             await assembly.start(running)
         return self.assembly
 

@@ -28,10 +28,15 @@ class DesiredTable:
     """Computes the table in batches, as health and overrides are at that moment."""
 
     def __init__(
-        self, running: RunningConfig, dataplane: Dataplane, overrides: OverrideStore, expiry: FlowExpiry
+        self,
+        running: RunningConfig,
+        dataplane: Dataplane,
+        overrides: OverrideStore,
+        expiry: FlowExpiry,
+        withheld: Callable[[], Collection[ServiceKey]],
     ) -> None:
         self.fwmarks: FwmarkAllocation = NO_MARKS  # of groups that are matched by firewall mark
-        self.withheld: Callable[[], Collection[ServiceKey]] = frozenset  # they lack their access list
+        self.withheld = withheld  # they lack their access list
         self._running = running
         self._dataplane = dataplane
         self._overrides = overrides

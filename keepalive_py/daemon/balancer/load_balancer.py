@@ -13,7 +13,7 @@ waits for the dataplane.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from keepalive_py.config.blocks.reconcile import ForeignPolicy, reconcile_of
 from keepalive_py.config.model import Config
@@ -59,6 +59,7 @@ from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.names import names_by_spelling
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing import Engine
 from keepalive_py.probing.tls import forget_contexts
 from keepalive_py.system import log, upgrade
@@ -72,7 +73,7 @@ class LoadBalancer:
     """The virtual servers of the running configuration, their health, and their part of the IPVS table.
 
     `on_synced` takes the events that the table follows now; `on_change` is called as soon as health
-    changes."""
+    changes. `withheld` returns the services that stay closed because they lack their access list."""
 
     def __init__(
         self,
@@ -86,13 +87,15 @@ class LoadBalancer:
         host: Host,
         log_each_check: bool = False,
         event_log: EventLog | None = None,
+        on_change: Callable[[], None] = lambda: None,
+        withheld: Callable[[], Collection[ServiceKey]] = frozenset,
     ) -> None:
         self.running = running
         self._host = host
         self._state = state
         self.log_each_check = log_each_check  # at a start and reload; otherwise one line for all
         self.engine = engine
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change = on_change
         self.services: list[ServiceState] = []  # in the order of the configuration
         self.index: dict[ServiceState, int] = {}
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
@@ -106,7 +109,7 @@ class LoadBalancer:
         self.event_checks = EventChecks(self.on_event_result, host.open_bfd)
         self.overrides = OverrideStore(state, self.event_log, self.on_override)
         self.flow_expiry = FlowExpiry(self, dataplane.name, state)
-        self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry)
+        self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry, withheld)
         self.writer = TableWriter(
             dataplane, self.desired.batches, on_synced, log.event, reconcile_interval, self.on_drift
         )

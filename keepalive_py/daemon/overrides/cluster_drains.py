@@ -32,12 +32,12 @@ class ClusterDrains(Component):
 
     name: ClassVar[str] = "cluster drains"
 
-    def __init__(self, balancer: LoadBalancer) -> None:
+    def __init__(self, balancer: LoadBalancer, on_change: Callable[[], None]) -> None:
         self._balancer = balancer
         self._overrides: list[Override] = []  # for which `_complete` is valid
         self._complete: set[Override] = set()
         self._task: asyncio.Task[None] | None = None
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change = on_change
 
     def completed(self) -> list[str]:
         """Return the names of the drains that are known to be complete, and start to count the others."""

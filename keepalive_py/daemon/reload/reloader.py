@@ -46,6 +46,7 @@ from keepalive_py.system.systemd import ServiceNotifier
 
 if TYPE_CHECKING:
     from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+    from keepalive_py.daemon.live_pools import LivePools
     from keepalive_py.dataplane.writer import TableWriter
 
 __all__ = ["RejectedReload", "Reloader"]
@@ -126,8 +127,7 @@ class Reloader:
         self.warnings: list[str] = []  # that were new at the last reload
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
-        # Returns a configuration with the servers of its pools. The flag is False if only these have changed.
-        self.fill_pools: Callable[[LoadedConfig, bool], Awaitable[Config]] | None = None
+        self._live_pools: LivePools | None = None
         self._pools: PoolTexts | None = None  # the latest offer; the disk may be behind it
         self._balancer: LoadBalancer | None = None
         self._reloads = 0  # without a load balancer, which counts them otherwise
@@ -156,9 +156,10 @@ class Reloader:
         self._requested.set()
         return done
 
-    def use(self, components: Components, balancer: LoadBalancer) -> None:
+    def use(self, components: Components, balancer: LoadBalancer, live_pools: LivePools) -> None:
         """Continue with all parts of the daemon."""
         self.components, self._balancer = components, balancer
+        self._live_pools = live_pools
         balancer.statistics.reloads += self._reloads
 
     async def run(self) -> None:
@@ -423,9 +424,10 @@ class Reloader:
         self._report_running()
 
     async def _with_servers(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
-        config = loaded.config if self.fill_pools is None else await self.fill_pools(loaded, is_reload)
-        assert config is not None
-        return config
+        if self._live_pools is not None:
+            return await self._live_pools.fill(loaded, is_reload=is_reload)
+        assert loaded.config is not None
+        return loaded.config
 
     async def _reconfigure(self, loaded: LoadedConfig, config: Config, *, is_pool_change: bool) -> None:
         await self.components.prepare(config)
