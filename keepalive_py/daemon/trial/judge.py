@@ -1,13 +1,12 @@
 """Compare the node before and after a change, by what its clients get. Pure.
 
-A failure undoes the change on this node, and ends a rollout. That is an automatic action, so:
+A failure undoes the change on this node, and ends a rollout. Otherwise the same file would reach every node,
+and all of them would fail at the same moment.
 
-1. Without it, the same file reaches every node, and all of them fail at the same moment.
-2. Going back cures only what the change has caused. So a fault that was there before does not count, and
-   neither does one server that fails while others work with the same settings.
-3. The change pays: the node returns to the configuration that it ran a moment ago.
-4. If the evidence is wrong, a good change has to be tried again, or allowed by `expected_problem`. Clients
-   can fake a stuck handshake, so one that completes at the same server refutes any number of them.
+Going back cures only what the change has caused. So a fault that was there before does not count. Neither
+does that of a service which the edit cannot affect, or one server that fails while others work with the same
+settings. If the evidence is wrong, a good change has to be tried again, or allowed by `expected_problem`.
+Clients can fake a stuck handshake, so one that completes at the same server refutes any number of them.
 """
 
 from __future__ import annotations
@@ -28,6 +27,7 @@ __all__ = ["Judgement", "judge_change"]
 
 MIN_STUCK: Final = 2  # handshakes at one server; a single one may be a stray packet
 VRRP_START_TIME: Final = 2.0  # s for which a changed instance may wait for its interface and its trackers
+LISTING_TIME: Final = 10.0  # s for which a changed pool may wait for its first servers
 # The services and their servers show these more exactly: the problems do not know what the file has changed.
 JUDGED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
 
@@ -67,16 +67,24 @@ def judge_change(before: NodeView, after: NodeView) -> Judgement:
 
 def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
     for key, service in after.services.items():
-        if not service.is_emptied and not service.is_suspended:
+        if key in after.unaffected:
+            if _has_gone_down(key, before, after):
+                yield _unverified("has lost its quorum, but the edit does not concern it", key)
+        elif not service.is_emptied and not service.is_suspended:
             yield from _of_service(key, before.services.get(key), service, after.blind_spot)
+            if after.age >= LISTING_TIME and _has_only_new_stand_ins(before.services.get(key), service):
+                yield from _of_listed_servers(key, service)
     yield from _moved_services(before, after)
     yield from _of_addresses(before, after)
     yield from _new_critical_problems(before.problems, after.problems)
 
 
 def _needs_time(before: NodeView, after: NodeView) -> bool:
-    if not all(service.is_checked for service in after.services.values()):
-        return True
+    for key, service in after.services.items():
+        if key in after.unaffected:
+            continue
+        if not service.is_checked or _has_only_new_stand_ins(before.services.get(key), service):
+            return True
     if after.age >= VRRP_START_TIME:
         return False
     return any(
@@ -119,6 +127,31 @@ def _of_service(
     yield from _of_kept_servers(key, old_servers, new)
     if new.is_changed and not any(server.completed for server in new.servers.values()):
         yield _unseen_service(key, new, blind_spot)
+
+
+def _has_gone_down(key: ServiceKey, before: NodeView, after: NodeView) -> bool:
+    return key in before.services and before.services[key].is_up and not after.services[key].is_up
+
+
+def _has_only_stand_ins(service: ServiceView) -> bool:
+    serving = [
+        server for server in service.servers.values() if server.is_in_pool and not server.is_idle_backup
+    ]
+    return bool(serving) and not any(server.is_listed for server in serving)
+
+
+def _has_only_new_stand_ins(old: ServiceView | None, new: ServiceView) -> bool:
+    return old is not None and _has_only_stand_ins(new) and not _has_only_stand_ins(old)
+
+
+def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
+    """The former servers hide a wrong pool from its clients, but only until their next deployment. A listed
+    server without a verdict may still take over."""
+    listed = [server for server in service.servers.values() if server.is_listed and not server.is_idle_backup]
+    if all(server.check_failure for server in listed):
+        what = "works only through former servers that its pool no longer lists"
+        remedy = "correct the name, the networks and the health checks of its pool"
+        yield _critical(Problem("quorum_lost", what, str(key), _check_failure(service), remedy))
 
 
 def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, ServerView]:
@@ -214,7 +247,10 @@ def _of_new_servers(
             remedy = (
                 f"{problem.remedy}; with a health check and `alpha`, a new server waits until it is ready"
             )
-            yield replace(problem, remedy=remedy)
+            if server.is_idle_backup:
+                yield _unverified("has a new backup server that does not work", key, problem.evidence)
+            else:
+                yield replace(problem, remedy=remedy)
 
 
 def _of_kept_servers(
@@ -297,6 +333,11 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 )
         elif new.obstacle and not old.obstacle and not new.is_exclusive and address not in emptied:
             keys = in_use.get(address, [])
+            if _is_lost_by_unaffected_service(keys, before, after):
+                yield _unverified(
+                    "is held back by a service that the edit does not concern", where, new.obstacle
+                )
+                continue
             has_unready = any(key not in before.services and not after.services[key].is_up for key in keys)
             remedy = "mend that cause"
             if has_unready:
@@ -317,6 +358,12 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
         for address in in_use:
             if address not in known and address not in after.addresses:
                 yield _unverified("is new, and in no `prefix` or vrrp_instance", f"VIP {address}")
+
+
+def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
+    """`keys` are the services of one address."""
+    are_edited_up = all(after.services[key].is_up for key in keys if key not in after.unaffected)
+    return are_edited_up and any(_has_gone_down(key, before, after) for key in keys)
 
 
 def _has_changed_service(view: NodeView, keys: Iterable[ServiceKey]) -> bool:

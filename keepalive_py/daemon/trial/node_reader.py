@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.daemon.trial.services import ConfiguredServer, ConfiguredServices
 from keepalive_py.daemon.trial.traffic import Traffic
@@ -12,6 +13,7 @@ from keepalive_py.daemon.trial.views import ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.diagnosis.server_probes import Member, ProbeResult
+from keepalive_py.health.decision import tier_of
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed
 from keepalive_py.net import Address
@@ -109,6 +111,8 @@ class ServiceReader:
             check_failure=_check_failure(state),
             is_in_pool=state.is_usable,
             was_in_pool=member in self._pooled,
+            is_idle_backup=_is_idle_backup(state),
+            is_listed=state.rs.departure is Departure.NONE,
             is_ejected=state.ejection is not None,
             completed=self._traffic.completed[member],
             stuck=self._traffic.stuck[member],
@@ -119,6 +123,10 @@ class ServiceReader:
 
 def _is_up(state: ServiceState) -> bool:
     return state.is_up and state.usable > 0 and not state.closed
+
+
+def _is_idle_backup(state: ServerState) -> bool:
+    return state.rs.is_backup and state.service is not None and not tier_of(state.service).has_backups
 
 
 def _is_emptied(vs: VirtualServer) -> bool:

@@ -11,14 +11,14 @@ from keepalive_py.daemon.trial.views import ServerPath
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.diagnosis.services import Server, Service, services_of
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.pools.members import Member as PoolMember
 from keepalive_py.pools.members import fill_pools, source_of
 from keepalive_py.sessions.model import Session
 
-__all__ = ["ConfiguredServer", "ConfiguredServices"]
+__all__ = ["ConfiguredServer", "ConfiguredServices", "find_unaffected"]
 
 
 class ConfiguredServer(NamedTuple):
@@ -123,6 +123,26 @@ class ConfiguredServices:
         yield from neighbours
         if _without_services(self.config) != _without_services(old.config):
             yield from others
+
+
+def find_unaffected(before: Config, after: Config) -> set[ServiceKey]:
+    """Return the services on which an edit has no effect. Both configurations are as written, so that a pool
+    that follows DNS meanwhile does not look edited.
+
+    Global settings can affect any service. So can a new address of the node, which may be that of a server or
+    a router. Without any edit, the operator means to try the node as a whole."""
+    has_same_addresses = before.local_address_groups == after.local_address_groups
+    if before == after or not has_same_addresses or _without_services(before) != _without_services(after):
+        return set()
+    old = ConfiguredServices(before)
+    new = ConfiguredServices(after)
+    if _addresses_of(new) - _addresses_of(old):
+        return set()
+    return new.blocks.keys() - new.changed_since(old)
+
+
+def _addresses_of(services: ConfiguredServices) -> set[Address]:
+    return {key.endpoint.address for key in services.blocks if key.endpoint is not None}
 
 
 def _without_services(config: Config) -> Config:

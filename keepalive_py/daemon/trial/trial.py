@@ -14,7 +14,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.trial.judge import Judgement, judge_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
-from keepalive_py.daemon.trial.services import ConfiguredServices
+from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import NodeView
 from keepalive_py.dataclasses import dataclass, replace
@@ -23,6 +23,7 @@ from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk
 from keepalive_py.system.late_imports import ProgramReplaced
@@ -61,6 +62,7 @@ class NodeTrial:
         self._began_at = parts.balancer.engine.clock()
         # The node before the change, which `begin` fills in:
         self._previous = parts.reloader.running.loaded
+        self._old_written = parts.reloader.running.written
         self._generation = 0
         self._old_services = ConfiguredServices(replace(parts.reloader.running.config, virtual_servers=()))
         self._old_traffic = Traffic(parts.balancer.writer.dataplane.name)
@@ -69,11 +71,13 @@ class NodeTrial:
         # The configuration that ran at the last look:
         self._services = self._old_services
         self._changes = Changes()
+        self._unaffected: set[ServiceKey] = set()
 
     async def begin(self, had_quorum: Collection[str] = ()) -> None:
         await self._wait_for_first_checks()
         async with self._reloader.lock:
             self._previous = self._reloader.running.loaded
+            self._old_written = self._reloader.running.written
             generation = self._reloader.history.current
             self._generation = generation.number if generation is not None else 0
             self._old_services = await asyncio.to_thread(ConfiguredServices, self._reloader.running.config)
@@ -157,6 +161,8 @@ class NodeTrial:
                     compare, self._old_services, self._services, self._old_traffic.clients
                 )
             if starts_checks:
+                written = self._reloader.running.written
+                self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
                 await self._read_node(reader, traffic, age)  # notes who is in the pool before any verdict
                 await self._checks.start(self._old_checks)
             await traffic.count(self._services)
@@ -167,6 +173,7 @@ class NodeTrial:
         services = await reader.read(self._services, self._balancer.services, self._changes, unchecked)
         return NodeView(
             services=services,
+            unaffected=self._unaffected,
             addresses=_best_of_each(self._parts.addresses()),
             problems=self._parts.problems(),
             expected_problems=self._services.config.global_defs.expected_problems,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from keepalive_py.config.model import CheckConfig, Forwarding, Tunnel
@@ -34,6 +34,8 @@ class ServerView:
     check_failure: str = ""  # why a health check has it down
     is_in_pool: bool = True  # it may get new connections
     was_in_pool: bool = True  # at some moment since the change
+    is_idle_backup: bool = False  # it gets no clients while the primary servers work
+    is_listed: bool = True  # False if its pool has dropped it, although it may still stand in
     is_ejected: bool = False  # by `observe_clients`
     completed: int = 0  # handshakes of clients; after the change, only those that began since
     stuck: int = 0  # handshakes that did not complete in time
@@ -62,6 +64,7 @@ class NodeView:
     """The whole node, before a change or `age` seconds after it."""
 
     services: Mapping[ServiceKey, ServiceView] = field(default_factory=dict)
+    unaffected: Collection[ServiceKey] = ()  # by the edit
     addresses: Mapping[Address, HeldAddress] = field(default_factory=dict)
     problems: Sequence[Problem] = ()
     expected_problems: Sequence[Sequence[str]] = ()  # the lines of `expected_problem`

@@ -13,7 +13,7 @@ from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.trial import traffic, trial
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.reload_trial import ReloadTrials
-from keepalive_py.daemon.trial.services import ConfiguredServices
+from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.trial import NodeTrial, TrialParts
 from keepalive_py.daemon.trial.views import ServerView, ServiceView
@@ -87,6 +87,24 @@ def test_local_addresses_are_part_of_the_path_only_with_fullnat(method, is_chang
     text = service("laddr_group_name pool", method=method)
     old, new = (services_of(f"local_address_group pool {{\n10.200.0.{last}\n}}\n", text) for last in (1, 2))
     assert bool(new.changed_since(old)) == is_changed
+
+
+@pytest.mark.parametrize(
+    ("edited", "ports"),
+    [
+        (service(each="weight 2"), {443}),
+        (service() + service(head="192.0.2.1 81"), {80, 443}),
+        ("", {443}),
+        (service(), set()),
+        (service() + service(head="192.0.2.2 80"), set()),
+        (service() + "global_defs {\nrouter_id other\n}\n", set()),
+        (service() + "local_address_group pool {\n10.0.0.1\n}\n", set()),
+    ],
+)
+def test_the_services_that_an_edit_cannot_affect(edited, ports):
+    other = service(head="192.0.2.1 443")
+    before, after = (loaded(text + other).config for text in (service(), edited))
+    assert {key.endpoint.port for key in find_unaffected(before, after)} == ports
 
 
 def test_only_the_clients_that_a_list_newly_denies_are_barred():
@@ -197,7 +215,7 @@ class Node:
 
     def run(self, text):
         result = loaded(text)
-        self.running = SimpleNamespace(loaded=result, config=result.config)
+        self.running = SimpleNamespace(loaded=result, config=result.config, written=result.config)
         self.services, _ = start(result.config, 0)
 
     def load_config(self, _options):

@@ -326,3 +326,46 @@ def test_a_new_instance_and_a_firewall_mark_are_judged_too():
 def test_a_new_announcer_must_not_withhold_an_address_that_worked():
     assert failures(node(GOOD), node(GOOD, held=WITHDRAWN)) == ["address_lost"]
     assert failures(node(GOOD), node(GOOD, held=ANNOUNCED)) == []
+
+
+def test_a_service_that_the_edit_cannot_affect_neither_fails_nor_prolongs_the_trial():
+    before = node(GOOD, held=ANNOUNCED, more={TLS: GOOD})
+    after = node(GOOD, held=WITHDRAWN, more={TLS: replace(LOST, is_checked=False)})
+    assert failures(before, after) == ["quorum_lost", "address_lost"]
+    assert judge_change(before, after).needs_time
+    after = replace(after, unaffected={TLS})
+    assert notes(before, after).count("the edit does not concern") == 2
+    assert not judge_change(before, after).needs_time
+
+
+@pytest.mark.parametrize(("web", "tls"), [(LOST, LOST), (GOOD, GOOD)])
+def test_an_address_is_lost_unless_only_an_unaffected_service_explains_it(web, tls):
+    before = node(held=ANNOUNCED, more={TLS: GOOD})
+    assert failures(before, node(web, held=WITHDRAWN, more={TLS: tls}, unaffected={TLS})) == ["address_lost"]
+
+
+STANDS_IN = replace(WORKS, is_listed=False)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "age", "verdict"),
+    [
+        ((WORKS,), (STANDS_IN,), 9, "open"),
+        ((WORKS,), (STANDS_IN,), 10, "fails"),
+        ((WORKS,), (STANDS_IN, DOWN), 10, "fails"),
+        ((WORKS,), (STANDS_IN, replace(IDLE, is_idle_backup=True)), 10, "fails"),
+        ((WORKS,), (STANDS_IN, replace(DOWN, check_failure="")), 10, "open"),
+        ((WORKS,), (STANDS_IN, IDLE), 10, "passes"),
+        ((STANDS_IN,), (STANDS_IN,), 10, "passes"),
+    ],
+)
+def test_a_changed_pool_needs_a_listed_server(before, after, age, verdict):
+    judgement = judge_change(node(service(*before)), node(service(*after), age=age))
+    assert bool(judgement.failures) == (verdict == "fails")
+    assert judgement.needs_time == (verdict != "passes")
+
+
+def test_a_new_backup_server_may_be_off_while_it_gets_no_clients():
+    before = node(service(WORKS))
+    assert failures(before, node(service(WORKS, SILENT))) == ["handshakes_fail"]
+    assert "new backup server" in notes(before, node(service(WORKS, replace(SILENT, is_idle_backup=True))))
