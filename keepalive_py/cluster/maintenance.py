@@ -112,6 +112,16 @@ class MaintenanceLock:
             log.event(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
             self.changed.set()
 
+    async def release_for(self, node: str, ledger: Ledger) -> None:
+        """End the outage of a node that will not return. Raises EtcdError."""
+
+        def choose(value: str | None) -> Change | None:
+            outage = self.read(Item(value, 0))
+            return Change(None) if outage is not None and outage.node == node else None
+
+        async with self._writing:
+            await ledger.change(MAINTENANCE, choose)
+
     async def run(self, ledger: Ledger) -> None:
         """Catch up on what etcd has missed, while this node follows it."""
         with WriteFailures() as failures:

@@ -287,7 +287,9 @@ class Membership:
         return await _answered(self._rollout.publish(request, by))
 
     async def forget_node(self, name: str) -> None:
-        """Stop missing a node that has left the cluster for good."""
+        """Stop missing a node that has left the cluster for good, and release its maintenance lock."""
+        if name not in self._nodes.by_name:  # first, so that the command can be repeated after an error
+            await _answered(self._lock.release_for(name, self._ledger))
         await _answered(self._roster.forget(name))
 
     async def versions(self) -> list[Mapping[str, Any]]:

@@ -275,9 +275,15 @@ class Rollout:
                 version = turns.following(newest, self._numbers(), draft)
                 return Change(_encode(version), draft.created_at, also=self._versions.writes(version, packed))
 
+            offered_before = self.local.offered
             self.local.offered = draft.digest
             await self.local.save(content)
-            await self._ledger.change(CONFIGURATION, choose)
+            try:
+                await self._ledger.change(CONFIGURATION, choose)
+            except (ApiError, EtcdError):  # the file is still an edit, of which the next version keeps a copy
+                self.local.offered = offered_before
+                await self.local.save()
+                raise
             if self.local.edit:
                 self.local.edit = ""
                 await self.local.save()

@@ -69,6 +69,19 @@ async def test_the_last_node_that_announces_an_address_stays(
     assert await first.ctl("drain", "--node") == 0
 
 
+async def test_a_forgotten_node_loses_the_lock(nodes):
+    first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
+    await until(lambda: "lvs1" in second.membership.status()["nodes"])
+    assert await first.ctl("drain", "--node", "--force") == 0
+    assert await second.ctl("cluster", "forget", "lvs1") != 0
+    await nodes.stop("lvs1")
+    await until(lambda: second.membership.status()["missing_nodes"] == ["lvs1"])
+    assert await second.ctl("cluster", "forget", "lvs9") != 0
+    assert second.membership.status()["maintenance"]["node"] == "lvs1"
+    assert await second.ctl("cluster", "forget", "lvs1") == 0
+    await until(lambda: second.membership.status()["maintenance"] is None)
+
+
 async def test_upgrades_wait_for_each_other(nodes: Nodes) -> None:
     first, second = [await nodes.start(name) for name in ("lvs1", "lvs2")]
     await first.membership.wait_turn()

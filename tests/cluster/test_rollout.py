@@ -198,6 +198,18 @@ async def test_a_file_of_an_older_version_is_published_only_by_force(start, node
     assert await second.ctl("cluster", "config", "put", "--force") == 0
 
 
+async def test_the_edit_of_a_refused_put_is_kept_when_a_version_replaces_it(start, nodes):
+    first, second = await start("lvs1"), await start("lvs2")
+    await until(lambda: len(first.membership.status()["nodes"]) == 2)
+    await publish_and_stop(first, nodes)
+    write(second, SERVERS.replace("weight 1", "weight 3"))
+    assert await second.ctl("cluster", "config", "put") == 1
+    await start("lvs1")
+    await until(lambda: (second.membership.status()["newest_version"] or {}).get("is_complete"))
+    (copy,) = (second.directory / "state/unpublished").iterdir()
+    assert "weight 3" in copy.read_text()
+
+
 async def test_an_interrupted_trial_is_undone_without_etcd_and_fails_again(start, nodes, etcd):
     node = await start("lvs1")
     await until(lambda: node.membership.status()["nodes"])
