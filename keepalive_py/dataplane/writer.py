@@ -34,7 +34,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 
 FIRST_RETRY_DELAY: Final = 5.0  # s from a refusal to the next reading; users' tests with the kit count on it
 RUSH_DELAY: Final = 2.0  # s by which a routine reading is put off while clients wait for the daemon
-RUSH_DIFFERENCES: Final = 100  # from which other routine work yields to the repair
+LARGE_REPAIR: Final = 100  # steps from which a repair goes before other work
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
 DesiredTable = Callable[[Iterable[int] | None], Iterator[Table]]
@@ -419,7 +419,9 @@ class TableWriter:
         self.repair_requested = False
         present = await self.dataplane.read()
         differences = self.mirror.compare(present, repairing=repairing)
-        is_routine = not (is_reload or self.error or self.all_dirty or self.refused or differences)
+        # The lasting refusal of one service must not hold up the others at each retry.
+        has_work = self.all_dirty or differences or self.refused >= LARGE_REPAIR
+        is_routine = not (is_reload or self.error or has_work)
         if self.error or (repairing and differences):
             self.is_synced = False
         if self.error:
@@ -430,10 +432,10 @@ class TableWriter:
             await self._sync_dirty()
         elif is_routine:
             await self._sync_dirty()
-            self._latest_pass.set()
+            self._latest_pass.set()  # the pending changes are written, so nobody waits for the comparison
             await self._sync_all(is_routine=True)
         else:
-            await self._sync_all(is_urgent=repairing and len(differences) >= RUSH_DIFFERENCES)
+            await self._sync_all(is_urgent=repairing and len(differences) >= LARGE_REPAIR)
         await self._handle_foreign_services(present)
         self.read_timer.start()
 

@@ -91,8 +91,6 @@ class Watch:
         }
         with self._step() as step:
             self._detector.on_poll(step, waiting)
-        if self._detector.count_awaited() >= RUSH_TARGETS:
-            keeper.current().rush.prolong()
 
     def find_stuck(self) -> list[tuple[ServiceState, ServerState, Reason]]:
         """Return the servers that fail and still get clients."""
@@ -143,6 +141,9 @@ class Watch:
                 if any(service.vs.redispatch for service, _ in self.members.of(target)):
                     self._moves[target] = step.now - waited
                     self._mover.wake()
+            # A pool that is wholly dead has waiting clients for ever, but no haste helps them.
+            if step.moves and self._detector.count_awaited() >= RUSH_TARGETS:
+                keeper.current().rush.prolong()
             if stuck != self._detector.stuck.keys():
                 self._on_stuck()
 

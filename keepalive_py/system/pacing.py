@@ -32,7 +32,7 @@ class Budget:
         return max(left, self.share / (len(self._uses) + 1))
 
     def note(self, job: Pace, cost: float, pause: float) -> None:
-        """A job that misses a turn has ended."""
+        """Record the share that a job uses. It lapses if the job misses a turn, since it may have ended."""
         self._uses[job] = (cost / pause, time.monotonic() + 2 * pause)
 
 

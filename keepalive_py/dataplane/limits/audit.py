@@ -18,7 +18,7 @@ from keepalive_py.dataplane.limits.unplaced import Unplaced
 from keepalive_py.dataplane.table_keeper import KeptTable
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
-from keepalive_py.system.pacing import FOLLOW_UP, ROUTINE, Pace
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 MISLEADING_SHARE: Final = 0.1  # of `max_connections`; so many stale places make a calm service look crowded
@@ -50,7 +50,7 @@ class Auditor:
         self._crowding = crowding
         self._suspects: set[int] = set()
         self._urgent_pace = Pace(FOLLOW_UP, share=0.1, interval=0)
-        self._routine_pace = Pace(ROUTINE, share=0.01, interval=1.0)
+        self._routine_pace = Pace(FOLLOW_UP, share=0.01, interval=1.0)
         self._urgent_due = 0.0
         self._routine_due = 0.0
 

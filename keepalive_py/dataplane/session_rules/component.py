@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -14,6 +15,7 @@ from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules.check_timeouts import Targets, targets_after, targets_of
+from keepalive_py.dataplane.session_rules.shared_servers import count_uses, follow_uses
 from keepalive_py.dataplane.session_rules.wanted import server_inputs
 from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
 from keepalive_py.dataplane.table_keeper import TableKeeper
@@ -46,7 +48,8 @@ class SessionRules(Component):
         self._writer: RuleWriter | None = None
         self._limits: Mapping[ServiceKey, int] = {}
         self._checked: Targets = {}
-        self._config = Config()  # of `_checked`
+        self._uses = Counter[bytes]()
+        self._config = Config()  # of `_checked` and `_uses`
 
     def shorten_timeouts(self, limits: Mapping[ServiceKey, int]) -> None:
         """Give new flows of these services one of `timeouts.SHORT_TIMEOUTS`, and others the usual ones."""
@@ -68,7 +71,9 @@ class SessionRules(Component):
         change = PoolChange.between(self._config, config)
         if change is None:
             self._checked = await asyncio.to_thread(targets_of, config)
+            self._uses = await asyncio.to_thread(count_uses, config)
         else:
+            follow_uses(self._uses, change)
             self._checked = targets_after(self._checked, change)
         self._config = config
         writer, marks = self._writer, self._marks()
@@ -81,11 +86,15 @@ class SessionRules(Component):
         await self._condition.keep(update, UNKNOWN, every=CHECK_INTERVAL)
 
     async def follow_pools(self, change: PoolChange) -> None:
-        if change.alters(partial(server_inputs, in_ipvs=self._dataplane.name == IPVS)):
+        if self._writer is None:
+            return
+        maybe_shared = follow_uses(self._uses, change)
+        self._checked = targets_after(self._checked, change)
+        self._config = change.config
+        in_ipvs = self._dataplane.name == IPVS
+        if change.alters(partial(server_inputs, maybe_shared=maybe_shared, in_ipvs=in_ipvs)):
             await self.configure(change.config)
-        elif self._writer is not None:
-            self._checked = targets_after(self._checked, change)
-            self._config = change.config
+        else:
             self._condition.wake()
 
     async def close(self, *, keep_table: bool) -> None:

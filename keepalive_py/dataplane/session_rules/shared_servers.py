@@ -11,10 +11,12 @@ ends, but IPVS finds a reply by server and client alone, and takes the newer con
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from keepalive_py.config.model import Forwarding, VirtualServer
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import has_port
@@ -50,6 +52,31 @@ def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> se
         address for address, ports in users.items() if len(ports) > 1 and not all(port for _, port in ports)
     )
     return shared & fullnat
+
+
+def count_uses(config: Config) -> Counter[bytes]:
+    """Count the services at each server's address. A virtual server that can have several counts twice."""
+    uses = Counter[bytes]()
+    for vs in config.virtual_servers:
+        is_single = vs.endpoint is not None and vs.endpoint.port != 0
+        for server in (*vs.real_servers, vs.sorry_server):
+            if server is not None:
+                uses[server.endpoint.address.packed] += 1 if is_single else 2
+    return uses
+
+
+def follow_uses(uses: Counter[bytes], change: PoolChange) -> set[bytes]:
+    """Update the counts. Return the servers of the change that `find` may return before or after it."""
+    before = count_uses(change.before)
+    after = count_uses(change.after)
+    candidates = set()
+    for address in before.keys() | after.keys():
+        former = uses.pop(address, 0)
+        if present := former - before[address] + after[address]:
+            uses[address] = present
+        if max(former, present) > 1:
+            candidates.add(address)
+    return candidates
 
 
 def table(servers: Collection[Address], timeout: int) -> Objects:

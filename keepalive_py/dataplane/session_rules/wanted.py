@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
@@ -37,13 +37,19 @@ def policies(
     return timeouts.for_tcp(ipvs, tcp_settings), timeouts.for_udp(udp_timeout(config, ipvs))
 
 
-def server_inputs(config: Config, *, in_ipvs: bool) -> list[set[tuple[Forwarding, Endpoint | None]]]:
+def server_inputs(
+    config: Config, maybe_shared: Container[bytes], *, in_ipvs: bool
+) -> list[set[tuple[Forwarding, Endpoint | None]]]:
     """Return what `Needs` reads of the real servers of each virtual server: their methods, and the endpoints
-    that can be in a set."""
+    that can be in a set. With IPVS those are the shared servers, and with nftables those of plain NAT."""
     inputs = []
     for vs in config.virtual_servers:
-        is_named = in_ipvs or not local_addresses(vs, config)
-        inputs.append({(rs.forwarding, rs.endpoint if is_named else None) for rs in vs.real_servers})
+        is_plain = not local_addresses(vs, config)
+        servers = set()
+        for rs in vs.real_servers:
+            is_named = rs.endpoint.address.packed in maybe_shared if in_ipvs else is_plain
+            servers.add((rs.forwarding, rs.endpoint if is_named else None))
+        inputs.append(servers)
     return inputs
 
 

@@ -96,6 +96,8 @@ def bodies(draw: st.DrawFn, operation: dict[str, Any]) -> bytes:
 class OneConfiguration:
     """Instead of one that is kept in files: nothing can be gone back to."""
 
+    applied_at = 0.0
+
     def summary(self) -> dict[str, Any]:
         words = ("digest", "applied_at", "generation", "instead_of_files", "refused")
         return {**dict.fromkeys(words), "applied_at": 0.0, "pending_confirmation": False}

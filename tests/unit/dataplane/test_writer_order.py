@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.dataplane.writer import RUSH_DELAY, TableWriter
 from keepalive_py.system.pacing import Rush
@@ -10,7 +12,8 @@ from keepalive_py.system.tasks import cancel_and_wait
 PARTS = 100
 
 
-async def test_a_change_passes_the_routine_comparison(monkeypatch):
+@pytest.mark.parametrize("refused", [0, 1])
+async def test_a_change_passes_the_routine_comparison(monkeypatch, refused):
     monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
     computed = []
     has_begun = asyncio.Event()
@@ -23,6 +26,7 @@ async def test_a_change_passes_the_routine_comparison(monkeypatch):
 
     writer = TableWriter(MemoryDataplane(), desired, lambda events: None, print, interval=0)
     task = asyncio.create_task(writer.run())
+    writer.refused = refused
     writer.schedule_read()
     await has_begun.wait()
     writer.mark_dirty(7)

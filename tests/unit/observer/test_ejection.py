@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from keepalive_py.system.pacing import Rush
+
 A, B, C, D = (f"10.0.0.{number}:80" for number in range(1, 5))
 WEB = "TCP 192.0.2.1:80"
 
@@ -44,6 +46,23 @@ async def test_a_server_is_out_while_its_clients_fail(mock_daemon, method, reaso
     assert (await serving(lb, 3), problems(lb)) == ({A, B}, set())
     kinds = [event.kind for event in lb.events if not event.kind.startswith("check")]
     assert kinds == ["quorum_gained", "server_ejected", "server_readmitted"]
+
+
+@pytest.mark.parametrize(("silent", "is_rushing"), [(2, False), (14, True), (20, False)])
+async def test_routine_work_yields_only_while_many_servers_are_ejected(
+    mock_daemon, monkeypatch, silent, is_rushing
+):
+    rushes = []
+    monkeypatch.setattr(Rush, "prolong", lambda rush: rushes.append(rush))
+    servers = [f"10.0.0.{number}:80" for number in range(1, 21)]
+    lb = await mock_daemon(pool(servers))
+    for server in servers[:silent]:
+        lb.fail_clients(server, "timeout")
+    await lb.advance(3)
+    assert bool(rushes) == is_rushing
+    rushes.clear()
+    await lb.advance(5)
+    assert not rushes
 
 
 async def test_a_server_returns_at_once_however_often_it_has_failed(mock_daemon):
