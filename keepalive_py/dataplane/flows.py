@@ -39,6 +39,12 @@ def _has(table: Table, member: Member) -> bool:
     return member[0] in table and member[1] in table[member[0]].destinations
 
 
+def as_in(table: Table, member: Member) -> Member:
+    """Return the table's own objects for a member. Kept copies of them would take 400 bytes each."""
+    entry = table[member[0]]
+    return entry.service.key, entry.destinations[member[1]].endpoint
+
+
 def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
     """Count the connections of each member, by whether they are active. As in IPVS, those of UDP never
     are. With a `sample_size`, the counts of a larger table are estimates."""
@@ -52,7 +58,7 @@ def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
     counts = Counter[tuple[Member, bool]]()
     for (path, state), number in paths.items():
         if member := next((each for each in _members(path, marks) if _has(table, each)), None):
-            counts[member, state == "ESTABLISHED"] += round(number * scale)
+            counts[as_in(table, member), state == "ESTABLISHED"] += round(number * scale)
     return counts
 
 

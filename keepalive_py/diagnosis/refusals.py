@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from ipaddress import ip_address
 from typing import Final
 
+from keepalive_py.dataplane.flows import as_in
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.diagnosis.half_open import HalfOpenTracker, Target
 from keepalive_py.kernel.codecs.nft_frame import Kind, decode_endpoint, kind_of
@@ -45,7 +46,7 @@ class Refusals:
         """It blocks, in the namespace of the table. Raises KeepaliveError, OSError."""
         new = _closed(table, tracker) if self._dataplane == "ipvs" else self._vanished(table, tracker)
         members = (each for each in (*self.watched, *new) if is_ours(each[0]) and _serves(table, each))
-        self.watched = {each: self.watched.get(each) for each in members}
+        self.watched = {as_in(table, each): self.watched.get(each) for each in members}
         self._refused = {each: count for each, count in self._refused.items() if each in self.watched}
 
     def compare(self, counters: Mapping[ServiceKey, ServiceCounters], now: float) -> None:

@@ -25,6 +25,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 __all__ = ["gc_frozen_after", "loading_config"]
 
 THAW_INTERVAL: Final = 64  # loads; a collection takes 0.1 s with 10,000 real servers
+MAX_COLLECTED: Final = 200_000  # new objects; a walk over more would delay the checks
 
 _loads = count(1)
 
@@ -39,6 +40,9 @@ def gc_frozen_after() -> Iterator[None]:
     try:
         yield
     finally:
+        # The parser's own objects have cycles, which hold the texts. After a small edit they are few.
+        if gc.get_count()[0] <= MAX_COLLECTED:
+            gc.collect()
         return_free_pages()
         gc.freeze()
         gc.enable()

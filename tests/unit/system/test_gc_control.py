@@ -50,6 +50,12 @@ def test_old_garbage_is_not_frozen():
         assert seen() is None
 
 
+def test_the_garbage_of_a_small_reload_is_not_frozen():
+    with gc_frozen_after():
+        seen = weakref.ref(Request())
+    assert seen() is None
+
+
 def test_what_was_made_is_frozen_and_the_collector_goes_on() -> None:
     gc.unfreeze()
     with gc_frozen_after():
