@@ -71,6 +71,9 @@ DIRECT_PROBE_TIME: Final = 0.1
 OTHER_SERVERS_TIMEOUT: Final = 0.45
 # A target that has completed a handshake so recently is not examined.
 MIN_IDLE_TIME: Final = 0.05
+# With so many examinations the polls become rare, so a SYN of this age need not show in a second one.
+BUSY_EXAMINATIONS: Final = 10
+MIN_SYN_AGE: Final = 0.05
 
 # The time between two probes of a target grows with the age of its fault, within these bounds.
 MIN_PROBE_INTERVAL: Final = 0.1
@@ -278,10 +281,12 @@ class FailureDetector:
         self._waiting = waiting
         examinations = self._follow_active_targets(step)
 
+        is_busy = examinations.total() >= BUSY_EXAMINATIONS
         suspects = []
         for target, age in waiting.items():
             # A handshake that is only under way shows in one poll, and not in two.
-            is_new_suspect = target in waiting_before and target not in self._active
+            has_waited = target in waiting_before or (is_busy and age >= MIN_SYN_AGE)
+            is_new_suspect = has_waited and target not in self._active
             has_room = examinations[target.host] < MAX_EXAMINATIONS_PER_HOST
             if is_new_suspect and has_room and self._has_syn_since_last_probe(target, age, step.now):
                 suspects.append(target)
