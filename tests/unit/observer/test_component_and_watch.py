@@ -101,6 +101,10 @@ class Node:
 
 @pytest.fixture
 async def node(virtual_clock, monkeypatch):
+    monkeypatch.setattr(pacing, "time", SimpleNamespace(monotonic=lambda: virtual_clock.elapsed))
+    monkeypatch.setattr(
+        component, "ROUTINE", pacing.Budget(pacing.ROUTINE.share)
+    )  # without other tests' jobs
     with keeper.Keeper().use():
         node = Node(virtual_clock)
         monkeypatch.setattr(component, "time", node)
@@ -218,16 +222,23 @@ async def test_the_source_changes_with_what_the_kernel_can_do(node):
 
 
 @pytest.mark.parametrize(("failing", "is_read"), [(9, True), (10, False)])
-async def test_the_counters_are_not_read_while_clients_wait_for_many_servers(
-    node, monkeypatch, failing, is_read
-):
-    monkeypatch.setattr(pacing, "time", SimpleNamespace(monotonic=lambda: node.clock.elapsed))
-    await node.configure(service(range(1, 21)))
+async def test_the_counters_are_not_read_while_many_servers_are_being_ejected(node, failing, is_read):
+    await node.configure(service(range(1, 41)))
     node.failing = dict.fromkeys(range(1, failing + 1), Failed(Reason.REFUSED))
     await node.clock.advance(1)
     node.readings = 0
-    await node.clock.advance(10)
+    for first in range(2, 12):  # each second, one server returns and another fails
+        node.failing = dict.fromkeys(range(first, first + failing), Failed(Reason.REFUSED))
+        await node.clock.advance(1)
     assert bool(node.readings) == is_read
-    node.failing = {}
     await node.clock.advance(5)
     assert node.readings
+
+
+@pytest.mark.parametrize(("cost", "readings"), [(0, 2), (0.5, 1)])
+async def test_a_reload_does_not_repeat_a_costly_reading(node, cost, readings):
+    node.reading_cost = cost
+    for hosts in ((1, 2), (1, 2, 3)):
+        await node.configure(service(hosts))
+        await node.clock.advance(0.5)
+    assert node.readings == readings

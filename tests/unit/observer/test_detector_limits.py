@@ -241,6 +241,13 @@ def test_twenty_examinations_begin_at_a_time_and_64_run():
     assert [len(node.poll(*node.targets).probes) for _ in range(5)] == [20, 20, 20, 4, 0]
 
 
+@pytest.mark.parametrize(("running", "age", "begun"), [(9, 0.05, 0), (10, 0.04, 0), (10, 0.05, 1)])
+def test_beside_ten_examinations_an_old_syn_needs_no_second_poll(running, age, begun):
+    node = Node(service(range(1, 21)))
+    node.suspect(*node.targets[:running])
+    assert len(node.poll(node.targets[-1], age=age).probes) == begun
+
+
 @pytest.mark.parametrize(("running", "begun"), [(11, 1), (12, 0)])
 def test_one_host_cannot_take_all_examinations(running, begun):
     node = Node(*(service((1,), port=port) for port in range(1, running + 2)))
