@@ -65,6 +65,9 @@ class Component:
     async def configure(self, config: Config) -> None:
         """Start, change or become idle, as `config` says. Its table is in IPVS."""
 
+    async def reread_files(self) -> None:
+        """A reload is refused. Read tokens and certificates again and reopen logs, as it would have done."""
+
     async def prepare_pools(self, change: PoolChange) -> None:
         """Get ready for other real servers, before they are checked or in the table."""
 

@@ -44,6 +44,10 @@ class ClusterComponent(Component):
         if self.membership is not None:
             self.membership.on_configured()
 
+    async def reread_files(self) -> None:
+        if self.membership is not None:
+            await self.membership.renew_certificates()
+
     async def follow_pools(self, change: PoolChange) -> None:
         self.on_events(())
 

@@ -102,6 +102,11 @@ class Components:
         else:
             self._keeper.hold((name, step), [])
 
+    async def reread_files(self) -> None:
+        for component in self:
+            with log.attempt(component.name, "reread_files"):
+                await component.reread_files()
+
     async def prepare_pools(self, change: PoolChange) -> None:
         for component in self:
             try:

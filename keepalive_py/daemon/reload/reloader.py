@@ -281,6 +281,7 @@ class Reloader:
             self._outputs.write_diagnostics(path, loaded)
         if verdict.refusal:
             log.log_diagnostics(() if verdict.pending else loaded.errors)
+            await self.components.reread_files()
             self._reject(loaded, verdict)
         else:
             log.log_diagnostics(loaded.diagnostics)
