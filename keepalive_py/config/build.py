@@ -43,7 +43,7 @@ from keepalive_py.config.schema.declarations import (
 from keepalive_py.config.schema.registry import Language
 from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
 from keepalive_py.config.table_size import check_table_size
-from keepalive_py.config.twins import with_joint_checks
+from keepalive_py.config.twins import check_names, with_joint_checks
 from keepalive_py.config.vrrp_consistency import check_vrrp
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Endpoint, parse_address
@@ -377,6 +377,7 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     _check_sync_groups(top, config)
     top.diagnostics.extend(unattached_lists(config.virtual_servers, config.allow_lists, config.deny_lists))
     top.diagnostics.extend(check_table_size(config))
+    top.diagnostics.extend(check_names(config))
     for diagnostic in check_vrrp(config):
         top.diagnostics.add(diagnostic)
     return config

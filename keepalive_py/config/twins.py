@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
+from typing import NamedTuple
 
-from keepalive_py.config.model import CheckConfig, RealServer, VirtualServer
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.dataclasses import replace
+from keepalive_py.net import Endpoint
 
-__all__ = ["twin_key", "with_joint_checks"]
+__all__ = ["check_names", "twin_key", "with_joint_checks"]
 
 
 def twin_key(vs: VirtualServer) -> Hashable:
@@ -37,3 +40,80 @@ def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:
         else vs
         for vs in services
     ]
+
+
+class _Claim(NamedTuple):
+    """The addresses or firewall marks from `first` to `last`, which a named block serves."""
+
+    first: int
+    last: int
+    position: int  # of the block among the virtual servers
+    endpoint: Endpoint | None = None  # of `first`; None for a firewall mark
+
+
+def check_names(config: Config) -> Iterator[Diagnostic]:
+    """Yield a loss for each further name of a service, as in a copied block that has kept its address.
+
+    The summary has no names, so that a reload takes it for the same mistake after one of them has changed."""
+    blocks = config.virtual_servers
+    claims: dict[Hashable, list[_Claim]] = {}
+    for position, vs in enumerate(blocks):
+        if vs.name is not None:
+            for space, claim in _claims_of(vs, position, config):
+                claims.setdefault(space, []).append(claim)
+    pairs: dict[tuple[int, int], _Claim] = {}
+    for comparable in claims.values():
+        for rival, claim in _overlaps(comparable, config):
+            earlier, later = sorted((rival.position, claim.position))
+            pairs.setdefault((earlier, later), claim)
+    for (earlier, later), claim in sorted(pairs.items()):
+        yield _two_names(blocks[earlier], blocks[later], claim)
+
+
+def _claims_of(vs: VirtualServer, position: int, config: Config) -> Iterator[tuple[Hashable, _Claim]]:
+    """Yield each claim after what the kernel tells services apart by, besides the address or mark."""
+    if vs.endpoint is not None:
+        number = int(vs.endpoint.address)
+        yield (
+            (vs.endpoint.family, vs.protocol, vs.endpoint.port),
+            _Claim(number, number, position, vs.endpoint),
+        )
+    elif vs.fwmark is not None:
+        yield vs.family, _Claim(vs.fwmark, vs.fwmark, position)
+    elif vs.group is not None:
+        for member in config.groups[vs.group].members:
+            if member.addresses is None:
+                yield member.family or vs.family, _Claim(member.fwmark, member.fwmark, position)
+            else:
+                first = Endpoint(member.addresses.first, member.port)
+                claim = _Claim(int(first.address), int(member.addresses.last), position, first)
+                yield (first.family, vs.protocol, first.port), claim
+
+
+def _overlaps(claims: list[_Claim], config: Config) -> Iterator[tuple[_Claim, _Claim]]:
+    """Yield the pairs in which the second claim brings one more name to a service of the first."""
+    by_name: dict[str | None, _Claim] = {}  # the claims that reach the present address
+    for claim in sorted(claims, key=lambda each: each.first):
+        by_name = {name: each for name, each in by_name.items() if each.last >= claim.first}
+        name = config.virtual_servers[claim.position].name
+        if by_name and name not in by_name:
+            yield next(iter(by_name.values())), claim
+        if name not in by_name or by_name[name].last < claim.last:
+            by_name[name] = claim
+
+
+def _two_names(earlier: VirtualServer, later: VirtualServer, shared: _Claim) -> Diagnostic:
+    if later.group is not None and later.group == earlier.group:
+        service = f"group {later.group}"
+    elif shared.endpoint is None:
+        service = f"fwmark {shared.first}"
+    else:
+        service = str(shared.endpoint)
+    return Diagnostic(
+        Severity.WARNING,
+        "two-names",
+        f"the service {service} has blocks with different names",
+        later.where,
+        label=f"`{earlier.name}` and `{later.name}` would get each other's clients; "
+        "give each its own address or port, or both the same name",
+    )
