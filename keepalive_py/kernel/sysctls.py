@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from fnmatch import fnmatchcase
 from typing import Final
 
 from keepalive_py.errors import KeepaliveError
@@ -94,12 +95,10 @@ class SysctlKeeper:
         if self.originals != before:
             self._save()
         self.errors = {}
-        for _ in range(
-            2 if differing else 0
-        ):  # a new value of `default` changes interfaces that were never set
-            for name, value in wanted.items():
-                if read(name) != value:
-                    self._try(name, value)
+        # Another setting that differs by now was changed by the host: the next repair saves that value first.
+        for name in (*differing, *_following_default(differing, wanted)):
+            if read(name) != wanted[name]:
+                self._try(name, wanted[name])
         self._in_force = {name: value for name, value in wanted.items() if name not in self.errors}
         for name in sorted(set(differing).intersection(foreign, self._in_force)):
             log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
@@ -127,6 +126,12 @@ class SysctlKeeper:
             write(name, value)
         except OSError as error:
             self.errors[name] = error
+
+
+def _following_default(written: Iterable[str], names: Iterable[str]) -> list[str]:
+    """Return those of `names` that a written value of `default` changes, if their interface has no own."""
+    patterns = [name.replace("/default/", "/*/") for name in written if "/default/" in name]
+    return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
 
 def dotted(name: str) -> str:

@@ -59,6 +59,27 @@ def test_sysctls_are_set_again_and_the_host_gets_its_newest_values_back(chain):
     assert values()[:3] == ["2", "0", "2"]
 
 
+def test_a_sysctl_that_the_host_changes_during_a_repair_gets_that_value_back(chain):
+    first, second = "ipv4/conf/up/arp_announce", "ipv4/conf/up/arp_ignore"
+    meanwhile = []
+
+    def wanted():
+        while meanwhile:
+            sysctls.write(*meanwhile.pop())
+        return {first: "1", second: "1"}
+
+    with Keeper().use():
+        keeper = sysctls.SysctlKeeper(str(chain.node.path))
+    keeper.require(wanted)
+    chain.node.call(sysctls.write, first, "2")
+    meanwhile.append((second, "2"))
+    keeper.repair()
+    keeper.repair()
+    assert chain.node.call(sysctls.read, second) == "1"
+    keeper.require(dict)
+    assert [chain.node.call(sysctls.read, name) for name in (first, second)] == ["2", "2"]
+
+
 def test_a_refused_sysctl_is_a_problem_until_it_is_no_longer_needed(chain):
     with (problems := Keeper()).use():
         keeper = sysctls.SysctlKeeper(str(chain.node.path))
