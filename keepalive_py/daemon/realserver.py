@@ -74,6 +74,7 @@ class RealServer:
             log.event("toa has no listen address: load balancers cannot check the modules")
         if self.watch is not None:
             self.watch.configure(ready.watched, ready.begun, ready.files)
+            self.watch.on_applied(ready.files)
         await self.modules.configure(ready.config)
         await self.agent.listen(() if block is None else block.listen)
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, ClassVar
 
 from keepalive_py.component import Component
+from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.system import log
 
@@ -33,6 +34,11 @@ class ConfigWatch(Component):
             with log.attempt(self.name, "start"):
                 self._watch = FileWatch(self._reload, log.event)
                 self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
+                self._watch.on_applied(loaded.files)
+
+    async def configure(self, config: Config) -> None:
+        if self._watch is not None:
+            self._watch.on_applied(config.files)
 
     def on_read_start(self) -> None:
         """Remember the files as they are now: later changes cause another reload."""

@@ -8,6 +8,8 @@ are also polled, because some changes have no event here: a mount, a write to a 
 other name, a write by another client of NFS.
 
 A change counts once no writer has the file open. Where the kernel does not tell that, the events do.
+If a file of the running configuration is gone, its directory is probably being replaced. The change then
+counts when all files are back, or after a much longer quiet period.
 
 The event loop has only the timers. All that touches a file runs in one queue of `disk`, which alone uses what
 is known about the files.
@@ -25,6 +27,7 @@ import stat
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from watchdog import events
 from watchdog.events import FileSystemEvent, FileSystemEventHandler
@@ -39,6 +42,8 @@ from keepalive_py.system import disk, log
 
 SETTLE_TIME = 0.5  # seconds without an event before the files are looked at
 MAX_SETTLE_TIME = 5.0  # seconds after which they are looked at although it is not quiet
+REMOVAL_TIME = 10.0  # seconds without a change before a missing file counts as removed
+MAX_REMOVAL_TIME = 120.0  # seconds after which it does although other files keep changing
 WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
 # Seconds after its last write for which a file counts as open if only events say so: utime(2) looks the same.
 MAX_WRITER_PAUSE = 60.0
@@ -62,6 +67,14 @@ TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 Identity = tuple[int, int, int, int, int, int]
 Signature = dict[str, Identity | None]
 DELETED: Identity = (0, 0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
+
+
+class _Absence(NamedTuple):
+    """The wait for missing files. All files have been as in `signature` since `changed_at`."""
+
+    began_at: float
+    changed_at: float
+    signature: Signature
 
 
 class FileWatch:
@@ -97,6 +110,8 @@ class FileWatch:
         self._comparison: disk.Job[None] | None = None
         self._is_closed = False
         self._warn_at: float | None = None  # while a writer is waited for
+        self._in_use: set[str] = set()  # the files of the running configuration
+        self._absence: _Absence | None = None
         self._observe()
 
     def _observe(self) -> None:
@@ -144,6 +159,17 @@ class FileWatch:
             self._in_loop(self._settle)
         self._wanted = _directories(self._patterns, self._seen)
         self._watch_directories()
+
+    def on_applied(self, files: Iterable[str]) -> None:
+        """A configuration with these files runs now. Wait for them if they go, and for all others that were
+        there at its reading, such as scripts."""
+        running = set(map(os.path.abspath, files))
+
+        def remember() -> None:
+            present = {path for path, identity in self._seen.items() if identity is not None}
+            self._in_use = present | (self._in_use & running)
+
+        self._start("applied", remember)
 
     def mark(self) -> None:
         """Remember the files before they are read: changes from now on count after `configure`."""
@@ -245,15 +271,31 @@ class FileWatch:
         oldest = self._loop.time() - MAX_WRITER_PAUSE
         self._written = {path: at for path, at in self._written.items() if at > oldest}
         if not self._differs(signature):
+            self._absence = None
+            return
+        if self._waits_for_missing(signature):
+            self._in_loop(self._settle)
             return
         if unfinished := next((path for path in signature if self._is_open(path, signature[path])), None):
             self._wait_for_writer(unfinished)
             return
-        self._warn_at = None
+        self._warn_at = self._absence = None
         self._seen = signature
         self._wanted = _directories(self._patterns, signature)
         self._watch_directories()
         self._in_loop(self._changed)
+
+    def _waits_for_missing(self, signature: Signature) -> bool:
+        missing = [path for path in self._in_use if not (signature.get(path) or _identity(path))]
+        if not missing:
+            return False
+        now = self._loop.time()
+        if self._absence is None:
+            self._absence = _Absence(now, now, signature)
+            self._trouble(f"{min(missing)} is gone: the reload waits {REMOVAL_TIME:g} s for it to return")
+        elif signature != self._absence.signature:
+            self._absence = _Absence(self._absence.began_at, now, signature)
+        return now < min(self._absence.changed_at + REMOVAL_TIME, self._absence.began_at + MAX_REMOVAL_TIME)
 
     def _is_open(self, path: str, identity: Identity | None) -> bool:
         before = self._seen.get(path)

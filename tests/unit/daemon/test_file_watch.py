@@ -322,3 +322,74 @@ async def test_a_link_behind_a_link_needs_no_poll(tmp_path: Path, file: Path) ->
             await asyncio.wait_for(heard.wait(), LONG)
     finally:
         watch.close()
+
+
+@pytest.fixture
+async def deployed(watched, tmp_path, monkeypatch):
+    """Three files in conf.d, a link to a directory, are in use."""
+    monkeypatch.setattr(watch, "REMOVAL_TIME", 3600)
+    (tmp_path / "v1").mkdir()
+    (tmp_path / "conf.d").symlink_to("v1")
+    files = [tmp_path / f"conf.d/{name}.conf" for name in "abc"]
+    for each in files:
+        each.write_text("old")
+    watched.watch.configure([f"{tmp_path}/conf.d/*.conf"])
+    watched.watch.on_applied(map(str, files))
+    return files
+
+
+async def held_back(watched, present):
+    """Wait until the watch has seen just these files, and has decided to wait."""
+
+    def has_seen():
+        absence = watched.watch._absence
+        return absence and {Path(path) for path, each in absence.signature.items() if each} == set(present)
+
+    await until(has_seen)
+
+
+@pytest.mark.parametrize("how", ["files", "directory", "link"])
+async def test_files_that_return_one_by_one_are_one_change(watched, deployed, tmp_path, how):
+    if how == "files":
+        for each in deployed:
+            each.unlink()
+    elif how == "directory":
+        (tmp_path / "v1").rename(tmp_path / "old")
+        (tmp_path / "v1").mkdir()
+    else:
+        (tmp_path / "v2").mkdir()
+        (tmp_path / "conf.d").unlink()
+        (tmp_path / "conf.d").symlink_to("v2")
+    for count, each in enumerate(deployed):
+        await held_back(watched, deployed[:count])
+        assert watched.changes == 0
+        each.write_text("new")
+    await watched.change()
+    assert sum("is gone: the reload waits" in each for each in watched.troubles) == 1
+
+
+@pytest.mark.parametrize("limit", ["REMOVAL_TIME", "MAX_REMOVAL_TIME"])
+async def test_a_rename_in_two_steps_arrives_as_one(watched, deployed, monkeypatch, limit):
+    deployed.pop().unlink()
+    await held_back(watched, deployed)
+    deployed.append(deployed[0].with_name("renamed.conf"))
+    deployed[-1].write_text("old")
+    await held_back(watched, deployed)
+    assert watched.changes == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(watch, limit, QUIET)
+        await watched.change()
+
+    watched.watch.on_applied(map(str, deployed))
+    deployed[0].write_text("the old name is not waited for again")
+    await watched.change()
+
+
+async def test_a_refused_reload_does_not_end_the_wait(watched, deployed, tmp_path):
+    for each in deployed:
+        each.unlink()
+    await held_back(watched, [])
+    watched.watch.configure([f"{tmp_path}/conf.d/*.conf"])
+    deployed[0].write_text("new")
+    await held_back(watched, deployed[:1])
+    assert watched.changes == 0
