@@ -18,7 +18,7 @@ import os
 import pwd
 import re
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from keepalive_py import dataclasses
 from keepalive_py.config.model import GlobalDefs
@@ -79,7 +79,8 @@ class ScriptDecision:
 @dataclass(frozen=True, slots=True)
 class ScriptPolicy:
     """The settings for scripts. `default` is the account of scripts without a user (None: they are disabled),
-    `unknown_user` says that the configuration has an account that does not exist."""
+    `unknown_user` says that the configuration has an account that does not exist. The permissions of the
+    `accepted_directories` are not checked."""
 
     default: Account | None
     enforce: bool = False
@@ -87,6 +88,7 @@ class ScriptPolicy:
     supplementary: bool = False
     remarks: tuple[str, ...] = ()
     unknown_user: bool = False
+    accepted_directories: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, settings: GlobalDefs) -> ScriptPolicy:
@@ -205,9 +207,9 @@ def decide(
     )
     if not runs_with_root(status, runs_as):
         return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
-    unsafe = "" if is_safe(written) else f"script '{written}'"
+    unsafe = "" if is_safe(written, policy.accepted_directories) else f"script '{written}'"
     for argument in () if unsafe else named_files(script.argv[1:]):
-        if not is_safe(argument):
+        if not is_safe(argument, policy.accepted_directories):
             unsafe = f"'{argument}', an argument of script '{written}'"
             break
     if not unsafe:
@@ -219,7 +221,13 @@ def decide(
 
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
-    """Check the present target of a script's link like a new script. Return None if it must not run."""
+    """Check the present target of a script's link like a new script. Return None if it must not run.
+
+    Without `enable_script_security`, the directories above the former target are accepted, such as the volume
+    of a ConfigMap with its mode 777. Whoever can write there could as well put the former target back."""
+    if not policy.enforce:
+        above = tuple(prefixes(os.path.dirname(script.argv[0])))
+        policy = dataclasses.replace(policy, accepted_directories=above)
     moved = dataclasses.replace(script, argv=(script.link, *script.argv[1:]), then=())
     return vet_unattended(moved, policy).script
 
@@ -277,10 +285,12 @@ def allows_execution(status: os.stat_result, runs_as: Account) -> bool:
     return bool(status.st_mode & 0o001)
 
 
-def is_safe(path: str) -> bool:
-    """Return whether only root can change what `path` leads to."""
+def is_safe(path: str, accepted: Collection[str] = ()) -> bool:
+    """Return whether only root can change what `path` leads to, apart from the `accepted` directories."""
     try:
-        return all(only_root_writes(os.lstat(visited)) for visited in path_lookup(path))
+        return all(
+            visited in accepted or only_root_writes(os.lstat(visited)) for visited in path_lookup(path)
+        )
     except OSError:  # it was moved or deleted meanwhile
         return False
 

@@ -3,12 +3,16 @@
 import os
 import shutil
 import signal
+import tempfile
 import time
+from pathlib import Path
 
 import pytest
 from lab.check_site import LIMIT, check, service
 
+from keepalive_py.config.schema.value_types import Script
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.notify.security import Account, ScriptPolicy, follow_link
 
 SERVER = "127.0.0.1"
 REFUSED = "another user can change it"
@@ -80,3 +84,29 @@ def test_the_new_target_of_a_link_runs_once_it_is_safe(site, node):
     node.wait_for(SERVER, "unknown", "No such file")
     shutil.chown(second, "root")
     node.wait_for(SERVER, "failed", "7")
+
+
+@pytest.mark.parametrize(
+    ("is_enforced", "foreign", "runs"),
+    [
+        (False, "", True),
+        (True, "", False),
+        (False, "..2", False),
+        (False, "..2/check", False),
+        (False, "..data", False),
+    ],
+)
+def test_a_script_follows_its_config_map(site, is_enforced, foreign, runs):
+    volume = Path(tempfile.mkdtemp(dir=site.directory))
+    (volume / "..2").mkdir(0o755)
+    volume.chmod(0o777)
+    target = site.write(f"{volume.name}/..2/check", "#!/bin/sh\n", 0o755)
+    (volume / "..data").symlink_to("..2")
+    (volume / "check").symlink_to("..data/check")
+    if foreign:
+        os.lchown(volume / foreign, 65534, -1)
+    script = Script((f"{volume}/..1/check",), "check", link=f"{volume}/check")
+
+    followed = follow_link(script, ScriptPolicy(Account(0, 0), enforce=is_enforced))
+
+    assert (followed and followed.argv) == ((str(target),) if runs else None)
