@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import Config, GroupMember, RealServer, SorryServer, VirtualServer
-from keepalive_py.health.checker_state import CheckerState, target_of
+from keepalive_py.health.checker_state import CheckerState, CheckState, target_of
 from keepalive_py.health.events import (
     Event,
     GroupMemberAdded,
@@ -128,6 +128,8 @@ def _lose_and_keep(
 ) -> tuple[list[Event], _Gains]:
     """Run the first pass for a virtual server that is kept."""
     now = context.now
+    if not service.was_in_use:
+        service.was_in_use = any(map(_has_passed_all_checks, service.servers))
     members = members_of(vs, context.config)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
@@ -141,6 +143,10 @@ def _lose_and_keep(
         service.reported_tier = Tier.PRIMARY
         events.append(SorryServerOut(at=now, reason=Reason.RELOAD, vs=vs, sorry=sorry_out))
     return events, gains
+
+
+def _has_passed_all_checks(server: ServerState) -> bool:
+    return all(checker.state is CheckState.UP for checker in server.checkers)
 
 
 def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> list[Event]:

@@ -212,8 +212,9 @@ class ServiceState:
     lines of its group. `suspended`: ha_suspend is set, none of its addresses is on this host, and
     verdicts are ignored. `since` is the time of the last quorum change. `closed`: its access list cannot
     be installed. `reported_tier` is the tier of the last events. `sorry_twin` is the real server that is
-    also the sorry server. `was_in_use`: a check that had passed has failed since the start. `removes_idle`:
-    its dataplane would lock out the clients of a server with weight 0, so such a server leaves the table.
+    also the sorry server. `was_in_use`: a check that had passed has failed since the start, or a server
+    worked before a reload or a change of the pool. `removes_idle`: its dataplane would lock out the clients
+    of a server with weight 0, so such a server leaves the table.
 
     The servers keep the sums, since adding up 10,000 takes 1 ms at each event. `alive_weight` is that of the
     serving primaries. `primaries`, `kept` and `backups` count the usable servers: healthy primaries, held

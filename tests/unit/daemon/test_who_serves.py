@@ -220,3 +220,24 @@ async def test_the_side_file_adds_backups(mock_daemon, tmp_path):
 async def test_mistakes_with_backups_are_refused(mock_daemon, text, message):
     with pytest.raises(ConfigError, match=message):
         await mock_daemon(text)
+
+
+@pytest.mark.parametrize(
+    "edited", [pool([A]).replace("retry 0", "retry 0\nconnect_port 8"), pool([B])], ids=["check", "server"]
+)
+@pytest.mark.parametrize(
+    "before", [pool([A]), pool([A]).replace(CHECK, "weight 1")], ids=["checked", "unchecked"]
+)
+async def test_an_outage_by_a_reload_is_critical(mock_daemon, before, edited):
+    lb = await mock_daemon(before)
+    await lb.advance(200)
+    assert await lb.reload(edited)
+    await results(lb, "refused", *await serving(lb))
+    assert problems(lb)["no_server"] == "critical"
+
+
+async def test_a_service_that_has_never_worked_stays_a_warning_after_a_reload(mock_daemon):
+    lb = await mock_daemon(pool([A]))
+    await results(lb, "refused", A)
+    assert await lb.reload(pool([A], [], "delay_loop 5"))
+    assert problems(lb)["no_server"] == "warning"
