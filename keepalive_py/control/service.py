@@ -11,7 +11,9 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
+from keepalive_py.control.http.tokens import unknown_services
 from keepalive_py.control.webhooks import Post, Webhooks
+from keepalive_py.system import log
 
 
 class ControlService(Component):
@@ -23,6 +25,8 @@ class ControlService(Component):
         self.host = host
         self.tcp = TcpListener(host, internal_error)
         self.webhooks = Webhooks(post)
+        self._block: ControlApi | None = None
+        self._remarks: set[str] = set()  # about the tokens; each is logged once
 
     async def prepare(self, config: Config) -> None:
         """Webhooks begin before the table and the checks, so that they get the first events."""
@@ -35,7 +39,16 @@ class ControlService(Component):
 
     async def configure(self, config: Config) -> None:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))
-        await self.tcp.configure(blocks[0] if blocks else None)
+        self._block = blocks[0] if blocks else None
+        await self.tcp.configure(self._block)
+        remarks = set(unknown_services(self.tcp.authenticator.tokens, config) if blocks else ())
+        for remark in sorted(remarks - self._remarks):
+            log.event(f"Control API: {remark}")
+        self._remarks = remarks
+
+    async def reread_files(self) -> None:
+        if self._block is not None:
+            await self.tcp.reread(self._block)
 
     def status(self) -> Mapping[str, Any]:
         """Return the state of each webhook."""

@@ -16,7 +16,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.file_watch import FileWatch
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reload_checks import judge
-from keepalive_py.system import log
+from keepalive_py.system import log, log_setup
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 
@@ -89,6 +89,10 @@ class RealServer:
             self.systemd.ready()
 
     async def reload(self) -> None:
+        try:
+            log_setup.OUTPUTS.reopen()
+        except OSError as error:
+            log.event(f"Unable to reopen {self.options.log_file}: {error.strerror}")
         if self.watch is not None:
             self.watch.mark()
         ready = await asyncio.to_thread(load, self.options)

@@ -1,7 +1,7 @@
 """The API on TCP, with TLS and tokens, as the configuration's `control` block says.
 
-Tokens and certificate are read again at each reload. If they cannot be used, the previous listener continues
-with the previous ones, so that an error at a reload locks no operator out.
+Tokens and certificate are read again at each reload, also at a refused one. If one of them cannot be used, the
+listener continues with the previous one, so that an error at a reload locks no operator out.
 """
 
 from __future__ import annotations
@@ -86,6 +86,10 @@ class TcpListener:
             self._configured = await inspect_tokens(block.tokens)
             await self._deferred.run(lambda: self._keep(block))
 
+    async def reread(self, block: ControlApi) -> None:
+        """Take the present tokens and certificate. A mistake in them still counts as new afterwards."""
+        await self._deferred.run(lambda: self._keep(block))
+
     async def _keep(self, block: ControlApi) -> None:
         async with self._lock:  # a cancelled change could leave a socket open
             await self.condition.pause()
@@ -104,11 +108,15 @@ class TcpListener:
 
     async def _change(self, block: ControlApi) -> None:
         """Raises OSError, ssl.SSLError, BadTokens."""
-        tokens, context = await disk.run(block.tokens, lambda: read_credentials(block))
-        if self.server is not None and self.block is not None and self.block.listen == block.listen:
-            self.authenticator.tokens = tokens
-            configure_limits(self.server.limiter, block, context)
-        else:
+        is_listening = self.block is not None and self.block.listen == block.listen
+        try:
+            tokens = await disk.run(block.tokens, lambda: read_tokens(block.tokens))
+            self.authenticator.tokens = tokens  # a bad certificate or address must keep no token valid
+        finally:  # nor may bad tokens let the certificate expire
+            context = await disk.run(block.tokens, lambda: read_certificate(block))
+            if self.server is not None and is_listening:
+                configure_limits(self.server.limiter, block, context)
+        if not is_listening:
             await load_server()
             from keepalive_py.control.http import server
             from keepalive_py.control.http.application import Api
@@ -140,18 +148,17 @@ def configure_limits(limiter: ConnectionLimiter, block: ControlApi, context: ssl
     limiter.max_connections = block.connections
 
 
-def read_credentials(block: ControlApi) -> tuple[Tokens, ssl.SSLContext | None]:
-    """Raises OSError, ssl.SSLError, BadTokens."""
-    tokens = read_tokens(block.tokens)
+def read_certificate(block: ControlApi) -> ssl.SSLContext | None:
+    """Raises OSError, ssl.SSLError."""
     if not block.certificate:
-        return tokens, None
+        return None
     disk.touch(block.certificate, block.key)
     for file in filter(None, (block.certificate, block.key)):
         os.stat(file)  # the error of OpenSSL would not name it
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(block.certificate, block.key or None)
-    return tokens, context
+    return context
 
 
 def describe(error: Exception) -> str:

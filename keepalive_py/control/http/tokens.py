@@ -102,7 +102,7 @@ def examine_tokens(config: Config) -> Iterator[Diagnostic]:
     """Yield what is wrong with the tokens of a configuration that has a `control` block."""
     block = cast(ControlApi, config.extensions["control"][0])
     try:
-        tokens = read_tokens(block.tokens).tokens
+        tokens = read_tokens(block.tokens)
     except NoTokens as error:
         yield Diagnostic(
             Severity.WARNING, "tokens", f"the tokens are not checked: {error}", block.where, loses=False
@@ -111,11 +111,16 @@ def examine_tokens(config: Config) -> Iterator[Diagnostic]:
     except BadTokens as error:
         yield Diagnostic(Severity.ERROR, "tokens", str(error), block.where, exit_class=ExitClass.GENERAL)
         return
+    for text in unknown_services(tokens, config):
+        yield Diagnostic(Severity.WARNING, "tokens", f"{block.tokens}: {text}", block.where, loses=False)
+
+
+def unknown_services(tokens: Tokens, config: Config) -> Iterator[str]:
+    """Yield a sentence for each name behind `services=` that no virtual server has."""
     names = {vs.name for vs in config.virtual_servers}
-    for token in tokens:
+    for token in tokens.tokens:
         for name in sorted(set(token.caller.services or ()) - names):
-            summary = f"{block.tokens}: {token.caller.name} is limited to `{name}`, which is no service"
-            yield Diagnostic(Severity.WARNING, "tokens", summary, block.where, loses=False)
+            yield f"{token.caller.name} is limited to `{name}`, which is no service"
 
 
 def refuse_two_scopes(path: str, by_line: Mapping[int, Token]) -> None:

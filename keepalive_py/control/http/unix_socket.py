@@ -50,6 +50,9 @@ class ControlSocketService(Component):
             self.socket.open(self.path)
         await self.socket.recreate_if_missing()
 
+    async def reread_files(self) -> None:
+        await self.socket.recreate_if_missing()
+
     async def release(self, *, keep_table: bool) -> None:
         await self.socket.close()
 

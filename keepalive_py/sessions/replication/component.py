@@ -185,6 +185,10 @@ class SessionReplicator(Component):
                 await self._condition.pause()
             await self._condition.keep(self._attempt, OFF)
 
+    async def reread_files(self) -> None:
+        if self._is_configured and self._config is not None:
+            await self.configure(self._config)
+
     async def follow_pools(self, change: PoolChange) -> None:
         if self._config is None:
             return

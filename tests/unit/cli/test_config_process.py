@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 import re
 import signal
+import socket
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -374,3 +377,29 @@ def test_the_line_that_a_failed_trial_names_lets_it_pass(daemon):
     (line,) = re.findall("`(expected_problem .*?)`", daemon.status()["trial"]["failure"])
     daemon.config.write_text(f"global_defs {{\n{line}\n}}\n{edit}")
     assert daemon.ctl("reload", "--trial", "0")[0] == 0
+
+
+def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_path):
+    tokens, old, new = tmp_path / "tokens", "o" * 24, "n" * 24
+    tokens.touch(0o600)
+    tokens.write_text(f"old operator {old} services=Shop\n")
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+
+    def status_for(token):
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+            connection.request("GET", "/v1/caller", headers={"Authorization": f"Bearer {token}"})
+            return connection.getresponse().status
+
+    daemon.config.write_text(f"{THREE}control {{\nlisten 127.0.0.1:{port}\ntokens {tokens}\n}}\n")
+    daemon.begin()
+    daemon.says("old is limited to `Shop`, which is no service")
+    assert status_for(old) == 200
+    daemon.config.write_text(THREE.replace("weight", "wieght"))
+    tokens.write_text(f"new operator {new}\n")
+    (tmp_path / "control.sock").unlink()
+    daemon.send(signal.SIGHUP)
+    until(lambda: status_for(old) == 401, "the token is revoked")
+    assert status_for(new) == 200
+    until((tmp_path / "control.sock").exists, "the socket is back")
+    daemon.says("Reload refused")

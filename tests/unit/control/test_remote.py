@@ -217,3 +217,27 @@ async def test_tls(away: Away, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
             break
         await asyncio.sleep(0.01)
     assert not away.remote.server.limiter.connections
+
+
+async def test_a_broken_certificate_keeps_no_token_valid(away, tmp_path):
+    Path(away.block.tokens).write_text(f"alice operator {OPERATOR}\n")  # noqa: ASYNC240
+    block = ControlApi(listen=away.block.listen, tokens=away.block.tokens, certificate=f"{tmp_path}/cert.pem")
+    await away.remote.configure(block)
+    assert [(await away.ask("GET", "/v1/status", each)).status for each in (READER, OPERATOR)] == [401, 200]
+
+
+async def test_a_certificate_is_renewed_while_a_mistake_in_the_tokens_refuses_reloads(away, tmp_path):
+    certificate, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
+    make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=x"
+    words = [*make.split(), "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate]
+    block = ControlApi(listen=away.block.listen, tokens=away.block.tokens, certificate=certificate, key=key)
+    await asyncio.to_thread(subprocess.run, words, check=True, capture_output=True)
+    await away.remote.configure(block)
+    await asyncio.to_thread(subprocess.run, words, check=True, capture_output=True)
+    os.chmod(block.tokens, 0o644)
+
+    await away.remote.reread(block)
+
+    away.trust = ssl.create_default_context(cafile=certificate)
+    assert (await away.ask("GET", "/v1/status", READER)).status == 200
+    assert await away.remote.find_new_mistakes(block)
