@@ -51,6 +51,9 @@ class Backend(Protocol):
     def handshakes(self) -> Json:
         """Return what the diagnosis remembers of the connections of clients."""
 
+    async def copy_config(self, token: str) -> Json:
+        """Write the running configuration into the private file of a command, and return its digest."""
+
     async def listing(self, resource: str, query: Mapping[str, Any]) -> list[bytes]:
         """Return the snapshot, overview, services, servers or checks as JSON in chunks. `query` selects by
         service, server and state (see `daemon.status.selection`)."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import time
 from collections import Counter
@@ -20,9 +21,10 @@ from keepalive_py.cluster.membership import Membership
 from keepalive_py.control.backend import Backend, ClusterVersions, Configurations, Json
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.compressed_body import CompressedBody
-from keepalive_py.control.http.errors import ApiError, unavailable
+from keepalive_py.control.http.errors import ApiError, bad_request, unavailable
 from keepalive_py.control.http.json_rows import encode_rows
 from keepalive_py.control.http.response_cache import ResponseCache
+from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.control.metrics import (
     Exposition,
     config_metrics,
@@ -35,6 +37,7 @@ from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.reach import shared_by
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
+from keepalive_py.daemon.reload.private_files import fill_private_file
 from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.context import NO_COUNTERS, AllCounters, SnapshotContext
 from keepalive_py.daemon.status.initial_counts import NO_HANDSHAKES, with_initial_counts
@@ -60,6 +63,7 @@ from keepalive_py.health.service_state import ServiceState
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.system import disk
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.vrrp.component import VrrpComponent
 
@@ -160,6 +164,22 @@ class ControlBackend:
 
     def handshakes(self) -> Json:
         return self._components.get(Diagnosis).handshakes().as_json()
+
+    async def copy_config(self, token: str) -> Json:
+        snapshot = self._balancer.running.loaded.capture
+        socket = self._components.get(ControlSocketService).path or ""
+
+        def write() -> None:
+            fill_private_file(socket, token, json.dumps(snapshot.as_json()).encode())
+
+        try:
+            await disk.run(socket, write)
+        except OSError as error:
+            raise bad_request(
+                "bad-value", f"the file of `token` cannot be written: {error.strerror}"
+            ) from None
+        is_absolute = all(map(os.path.isabs, snapshot.texts))
+        return {"digest": snapshot.digest, "directory": "/" if is_absolute else os.getcwd()}
 
     def cluster(self) -> Json:
         status = dict(self._components.status()[ClusterComponent.name])

@@ -94,6 +94,7 @@ class Examination:
     reports: list[Report] = field(default_factory=list)
     gaps: list[str] = field(default_factory=list)
     instances: list[Report] = field(default_factory=list)
+    files_differ: bool = False  # from the running configuration, which was examined
 
 
 class Doctor:

@@ -271,3 +271,11 @@ def test_a_syn_that_waits_for_the_end_of_a_stale_entry_is_no_fault(chain):
     assert result["state"] == "unknown", result["summary"]
     (step,) = (each for each in result["services"][0]["steps"] if each["step"] == "client")
     assert "a SYN waits until session replication has deleted a stale entry of its ports" in step["notes"]
+
+
+def test_an_edit_that_does_not_run_is_not_examined(chain):
+    chain.run(service(4, 80))
+    file = Path(Client(str(chain.daemon.control)).get("/v1/config")["file"])
+    file.write_text(file.read_text().replace(f"{VIP[4]} 80", f"{VIP[4]} 8"))
+    result = examine(chain, f"{VIP[4]}:80")
+    assert (result["files_differ"], outcomes(result)["table"]) == (True, "ok")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
+from keepalive_py.cli.running_config import Reading, read_running
 from keepalive_py.cli.terminal import Colorizer, pluralize
 from keepalive_py.config.blocks.toa import Toa, ToaModule
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
@@ -65,7 +66,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "service", metavar="SERVICE", nargs="?", help="a virtual server or VRRP instance (default: all)"
     )
-    parser.add_argument("-f", "--file", help="read this configuration (default: that of the daemon)")
+    parser.add_argument("-f", "--file", help="read this configuration (default: the running one)")
     parser.add_argument("--extra-file", metavar="FILE", help="also read keywords of keepalive-py from FILE")
     parser.add_argument(
         "--config-id", metavar="ID", help="read the lines that @ID selects (default: node name)"
@@ -152,6 +153,7 @@ def run(args: argparse.Namespace) -> int:
                 ],
                 "daemon_problems": [problem.as_json() for problem in others],
                 "gaps": examination.gaps,
+                "files_differ": examination.files_differ,
             }
         )
     else:
@@ -182,7 +184,11 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
             handshakes=lambda: daemon_status(args.control, "/v1/handshakes")[0],
         )
     options = source_of(args, status)
-    loaded = read(options)
+    if status is None or args.file or args.extra_file or args.config_id:
+        reading = Reading(read(options))
+    else:
+        reading = read_running(options, args.control, status["configuration"]["digest"])
+    loaded = reading.loaded
     config = valid(loaded.config, options)
     if any(vs.has_dns_pools for vs in config.virtual_servers):
         config = with_running_members(config, args.control)
@@ -191,7 +197,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
     settings = config.global_defs
     wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
-    examination = Examination()
+    examination = Examination(files_differ=reading.files_differ)
     with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
         if chosen:
             places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
@@ -202,7 +208,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
                 ),
             )
             examination.reports, examination.gaps = of_services.reports, of_services.gaps
-    examination.gaps += [silence] if silence else []
+    examination.gaps += filter(None, (silence, reading.doubt))
     return examination, conclude(examination, config, daemon.problems if daemon else (), args)
 
 
@@ -495,6 +501,8 @@ def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer)
         yield from problem_lines("", problem, "", paint)
     for gap in examination.gaps if reports else ():
         yield f"not examined: {printable(gap)}"
+    if examination.files_differ:
+        yield "this is the running configuration; the files differ from it: keepalive-ctl reload --preview"
 
 
 def head(outcome: Outcome, step: str, paint: Colorizer) -> str:

@@ -1,6 +1,6 @@
 """The API on TCP, with TLS and tokens, as the configuration's `control` block says.
 
-Tokens and certificate are read again at each reload, also at a refused one. If one of them cannot be used, the
+Tokens and certificate are read again at each reload, also at a refused one. If either cannot be used, the
 listener continues with the previous one, so that an error at a reload locks no operator out.
 """
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.openapi import document
 
@@ -20,6 +21,10 @@ async def vrrp(call: Call) -> Response:
 
 async def handshakes(call: Call) -> Response:
     return call.host.handshakes()
+
+
+async def copy_config(call: Call) -> Response:
+    return await call.host.copy_config(call.body["token"])
 
 
 async def live(_call: Call) -> Response:
@@ -75,6 +80,20 @@ STATUS: Final = (
         scope=Scope.NODE,
         handler=handshakes,
         fresh=True,
+    ),
+    Resource(
+        method="POST",
+        path="/v1/config/copy",
+        summary="Write the running configuration into a private file on the node, for the doctor.",
+        answer="Its `digest`, and the `directory` in which its relative paths start.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        body=(
+            Field(
+                name="token", doc="Token of a file that the doctor has made.", required=True, example="0" * 32
+            ),
+        ),
+        handler=copy_config,
     ),
     Resource(
         method="GET",

@@ -6,16 +6,13 @@ its token. A client of the API thus cannot make the daemon read a text of its ow
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import os
-import re
-import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
 
 from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem, matching_paths
+from keepalive_py.daemon.reload.private_files import find_private_file, private_file
 from keepalive_py.sources.files import FileSystem, content_of
-from keepalive_py.system.atomic_write import open_for_writing
 
 __all__ = ["Candidate"]
 
@@ -40,33 +37,12 @@ class Candidate(FileSystem):
     def _with_own_name(self, directory: str) -> Iterable[str]:
         return (*self._names_in(directory), os.path.basename(self.path))
 
-    @contextlib.contextmanager
-    def offered(self, socket: str) -> Iterator[str]:
+    def offered(self, socket: str) -> AbstractContextManager[str]:
         """Yield the token of a copy that only the owner of the socket can read. Raises OSError."""
-        token = os.urandom(16).hex()
-        owner = os.stat(socket).st_uid
-        name = _copy_name(socket, token)
-        descriptor = open_for_writing(name, os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            with os.fdopen(descriptor, "wb") as copy:
-                os.fchown(descriptor, owner, -1)
-                copy.write(os.fsencode(self.path) + b"\0" + self.text)
-            yield token
-        finally:
-            os.unlink(name)
+        return private_file(socket, os.fsencode(self.path) + b"\0" + self.text)
 
     @classmethod
     def fetch(cls, socket: str, token: str) -> Candidate:
         """Raises OSError, also for a copy that another user has written."""
-        if not re.fullmatch("[0-9a-f]{32}", token):
-            raise OSError(errno.EINVAL, "not a token")
-        name = _copy_name(socket, token)
-        status = os.lstat(name)
-        if status.st_uid != os.geteuid() or not stat.S_ISREG(status.st_mode) or status.st_mode & 0o077:
-            raise OSError(errno.EPERM, "not a private file of the daemon's user")
-        path, _, text = content_of(name, 2 * MAX_FILE_BYTES).partition(b"\0")
+        path, _, text = content_of(find_private_file(socket, token), 2 * MAX_FILE_BYTES).partition(b"\0")
         return cls(os.fsdecode(path), text)
-
-
-def _copy_name(socket: str, token: str) -> str:
-    return f"{os.path.realpath(socket)}.candidate-{token}"

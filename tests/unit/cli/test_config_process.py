@@ -7,7 +7,7 @@ import re
 import signal
 import socket
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import chdir, closing
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -15,10 +15,13 @@ from typing import Any
 import pytest
 from test_daemon_process import Daemon, until
 
-from keepalive_py.cli.client import Client
+from keepalive_py.cli.client import Client, RequestRejected
 from keepalive_py.cli.commands.config.versions import wait_finished
 from keepalive_py.cli.ctl import main
+from keepalive_py.cli.running_config import read_running
+from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
+from keepalive_py.daemon.reload.private_files import path_of, private_file
 
 OPTIONS = ("--last-good", "--rollback", "--max-removals=40")
 
@@ -393,7 +396,7 @@ def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_pat
 
     daemon.config.write_text(f"{THREE}control {{\nlisten 127.0.0.1:{port}\ntokens {tokens}\n}}\n")
     daemon.begin()
-    daemon.says("old is limited to `Shop`, which is no service")
+    daemon.says("Control API: old is limited to `Shop`, which is no service")
     assert status_for(old) == 200
     daemon.config.write_text(THREE.replace("weight", "wieght"))
     tokens.write_text(f"new operator {new}\n")
@@ -402,4 +405,33 @@ def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_pat
     until(lambda: status_for(old) == 401, "the token is revoked")
     assert status_for(new) == 200
     until((tmp_path / "control.sock").exists, "the socket is back")
-    daemon.says("Reload refused")
+    until(lambda: "Reload refused" in daemon.log.read_text(), "the refusal")
+
+
+def test_a_command_reads_what_runs_whatever_the_files_say(daemon, tmp_path):
+    control, included = str(tmp_path / "control.sock"), tmp_path / "team.inc"
+    daemon.config.write_text("SSL { password Xyzzy }\ninclude *.inc\n")
+    included.write_text(THREE)
+    with chdir(tmp_path):
+        daemon.start("-f", daemon.config.name)  # with a relative path, and without a state directory
+
+    def read(control=control):
+        reading = read_running(Options(config_file=str(daemon.config)), control, daemon.status()["digest"])
+        return len(reading.loaded.config.virtual_servers), reading.files_differ, bool(reading.doubt)
+
+    assert read() == (3, False, False)
+    included.write_text(service(1).replace("weight", "wieght"))
+    assert read() == (3, True, False)
+    assert read(str(tmp_path / "absent.sock")) == (1, False, True)
+    assert daemon.ctl("reload")[0] == 1
+    daemon.config.unlink()
+    assert read() == (3, True, False)
+
+    for content, mode in ((b"", 0o644), (b"in use", 0o600)):
+        with private_file(control, content) as token:
+            file = Path(path_of(control, token))
+            file.chmod(mode)
+            with pytest.raises(RequestRejected, match="cannot be written"):
+                Client(control).post("/v1/config/copy", token=token)
+            assert file.read_bytes() == content
+    assert not list(tmp_path.glob("control.sock.cand*"))

@@ -67,6 +67,7 @@ def test_a_reload_moves_it_and_a_bad_one_changes_nothing(server: RealServer) -> 
     server.write(port)
     server.begin()
     server.write(port, "check_intervall 5")
+    server.log.rename(server.directory / "rotated")
     server.send(signal.SIGHUP)
     server.says("Reload refused, the running configuration stays")
     assert "check_intervall" in server.lines()[-2]

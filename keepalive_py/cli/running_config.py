@@ -1,0 +1,55 @@
+"""Read the configuration that the daemon runs. Its files may have been edited, refused or undone since."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from pathlib import Path
+from typing import NamedTuple
+
+from keepalive_py.cli.client import Client
+from keepalive_py.config.build import Loaded
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import read_recorded
+from keepalive_py.daemon.reload.private_files import path_of, private_file
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.sources.capture import ConfigSnapshot
+
+
+class Reading(NamedTuple):
+    """`files_differ`: the files have another text. `doubt` says why `loaded` may not be what runs."""
+
+    loaded: Loaded
+    files_differ: bool = False
+    doubt: str = ""
+
+
+def read_running(options: Options, control: str, digest: str) -> Reading:
+    """`options` name the daemon's files, and `digest` is that of its status."""
+    loaded, files = read_recorded(options, None, None)
+    if files.digest == digest:
+        return Reading(loaded)
+    try:
+        running, directory = _fetch_snapshot(control)
+    except (KeepaliveError, OSError) as error:  # as from an earlier release
+        why = str(error).partition("\n")[0]
+        return Reading(loaded, doubt=f"the files may differ from what runs, which cannot be read: {why}")
+    with contextlib.chdir(directory):
+        loaded, _ = read_recorded(options, running, None)
+    return Reading(loaded, _written(files) != _written(running))
+
+
+def _fetch_snapshot(control: str) -> tuple[ConfigSnapshot, str]:
+    """Return it with the directory in which its relative paths start."""
+    with private_file(control) as token:
+        reply = Client(control).post("/v1/config/copy", token=token)
+        content = Path(path_of(control, token)).read_bytes()
+    return ConfigSnapshot.from_json(json.loads(content)), reply["directory"]
+
+
+def _written(snapshot: ConfigSnapshot) -> list[bytes | str]:
+    """Return the texts without their paths, which can be relative, and without the output of a template."""
+    if snapshot.inputs is None:
+        return list(snapshot.texts.values())
+    included = (text for path, text in snapshot.texts.items() if path != snapshot.main)
+    return [*snapshot.inputs.texts.values(), *included]
