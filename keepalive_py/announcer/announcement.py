@@ -69,11 +69,28 @@ def local_routes_of(config: Config, vips: Mapping[Address, Vip]) -> LocalRoutes:
             addresses.update(used)
             keys = (slot.service.key for slot in slots(vs, config))
             users.update(key.endpoint.address if key.endpoint else named.get(key) for key in keys)
-    own: list[Network] = []
-    for version in sorted({each.version for each in block.local_ranges}):
+    return LocalRoutes(_collapsed(addresses, block.local_ranges), block.local_ranges, frozenset(users))
+
+
+def expected_local_routes(config: Config) -> LocalRoutes:
+    """Return those for the file of the routing daemon, which is written once. While no service has local
+    addresses, as on a new node, all that its groups have in a `local_range` count."""
+    local = local_routes_of(config, {})
+    if local.own or not local.ranges:
+        return local
+    spans = (span for group in config.local_address_groups.values() for span in group.addresses)
+    declared = (address for span in spans for address in span.addresses())
+    in_range = {address for address in declared if any(address in each for each in local.ranges)}
+    return LocalRoutes(_collapsed(in_range, local.ranges), local.ranges)
+
+
+def _collapsed(addresses: Collection[Address], ranges: Iterable[Network]) -> tuple[Network, ...]:
+    """Return the fewest networks for the addresses, in the families of `ranges`."""
+    networks: list[Network] = []
+    for version in sorted({each.version for each in ranges}):
         hosts: list[Any] = [ip_network(address) for address in addresses if address.version == version]
-        own += collapse_addresses(hosts)
-    return LocalRoutes(tuple(own), block.local_ranges, frozenset(users))
+        networks += collapse_addresses(hosts)
+    return tuple(networks)
 
 
 def decide(

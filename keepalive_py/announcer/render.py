@@ -19,7 +19,7 @@ import jinja2
 
 from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.aliases.python import add_members
-from keepalive_py.announcer.announcement import local_routes_of
+from keepalive_py.announcer.announcement import expected_local_routes
 from keepalive_py.announcer.bird_names import protocol_names
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, BgpPeer, Network, attributes_of
@@ -98,7 +98,7 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
     if not families:
         raise ConfigError("bgp_announcer has no prefix")
     interfaces = sorted({uplink.interface for uplink in block.uplinks})
-    local = local_routes_of(config, {})
+    local = expected_local_routes(config)
     common = {
         "block": block,
         "families": families,

@@ -3,9 +3,12 @@
 from ipaddress import ip_address, ip_network
 
 import pytest
+from strategies import loaded
 
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide
+from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.policy import VipState
+from keepalive_py.announcer.render import render
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.node.drains import ALL, Drain
 
@@ -71,3 +74,16 @@ async def test_a_stop_that_keeps_the_table_keeps_them_only_with_an_address(mock_
     assert lb.network.links()["kalocal"].up
     await lb.announcer.release(keep_table=True)
     assert lb.network.links()["kalocal"].up is not is_drained
+
+
+@pytest.mark.parametrize("daemon", ["bird", "frr", "gobgp", "exabgp"])
+def test_a_node_without_services_renders_the_file_that_it_will_need(daemon):
+    def rendered(text):
+        config = loaded(text).config
+        return render(config, block_of(config), daemon)
+
+    peer = "local_as 65101\npeer a {\naddress 10.1.1.1\nlocal 10.1.1.2\nremote_as 65000\n}"
+    full = CONFIG.format(directory="/state").replace("drain_time 1", peer)
+    new = full.partition("virtual_server")[0] + "local_address_group outside {\n10.9.0.1\n}\n"
+    assert str(OWN) in rendered(new)
+    assert rendered(new) == rendered(full) == rendered(full + "local_address_group unused {\n10.200.2.1\n}\n")

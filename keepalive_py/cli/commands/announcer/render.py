@@ -16,6 +16,11 @@ from keepalive_py.daemon.reload.loading import read
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
 
+NO_SERVICES = (
+    "note: there is no virtual server yet; render again if one gets an address outside the prefixes, "
+    "or if a local_address_group stays unused"
+)
+
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("daemon", choices=ROUTING_DAEMONS, help="routing daemon")
@@ -58,6 +63,8 @@ def run(args: argparse.Namespace) -> int:
     if args.switch:
         switch = Switch(args.switch, tuple(args.node), tuple(args.mate), args.router_id)
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
+    if not loaded.config.virtual_servers:
+        print(NO_SERVICES, file=sys.stderr)
     return 0
 
 
