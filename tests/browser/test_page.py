@@ -118,6 +118,24 @@ async def test_client_addresses_are_counted(page: Page, show: Show, monkeypatch:
     assert "eth1 is missing. Remedy: " in await text_of(page, "#attention")
 
 
+async def test_a_failed_version_is_brief_and_goes_with_its_edit(page, show, monkeypatch):
+    node = {"version": "1.0", "servers": 6, "down_count": 0, "addresses": [], "version_running": 6}
+    failure = "lvs1: TCP 192.0.2.1:80: has lost its quorum (status 404): correct it. If this is meant, say so"
+    status = {"name": "web", "node": "lvs1", "error": "", "maintenance": None, "disagreements": {}}
+    status["newest_version"] = Version(7, previous=6, failure=failure).as_json()
+    status["nodes"] = {"lvs1": {**node, "refused": True}}
+    monkeypatch.setattr(ClusterComponent, "status", lambda _: status)
+    await show(config())
+    attention = "document.querySelector('#attention').innerText"
+    await page.until(f"{attention}.includes('(status 404)')")
+    assert "correct it" not in await text_of(page, "#attention")
+    await page.until(
+        f"(document.querySelector('#attention details').open = true) && {attention}.includes('say so')"
+    )
+    status["nodes"] = {"lvs1": {**node, "refused": False}}
+    await page.until(f"!{attention}.includes('Version 7')")
+
+
 async def test_the_nodes_of_the_cluster_are_shown(
     page: Page, show: Show, monkeypatch: pytest.MonkeyPatch
 ) -> None:

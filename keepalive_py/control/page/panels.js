@@ -118,14 +118,21 @@ export function showAttention(open) {
 }
 
 function line(note, open) {
-  const parts = [h("span", { class: `mark ${note.state}` }), h("span", {}, h("b", {}, note.title), h("small", {}, note.text)), h("span", { class: "more" }, note.more || "")];
+  const parts = [h("span", { class: `mark ${note.state}` }), h("span", {}, h("b", {}, note.title), note.isFolded ? folded(note.text) : h("small", {}, note.text)), h("span", { class: "more" }, note.more || "")];
   return note.service ? h("button", { type: "button", onclick: () => open(note.service) }, ...parts) : h("div", { class: "note" }, ...parts);
 }
 
+/** Show the first cause of a verdict. Its remedies and further causes are a click away. */
+function folded(text) {
+  const end = /(?<=\)): |\. /.exec(text);
+  if (!end) return h("small", {}, text);
+  return h("small", {}, h("details", {}, h("summary", {}, text.slice(0, end.index)), text.slice(end.index + end[0].length)));
+}
+
 function* troubles() {
-  for (const { severity, what, where, evidence, remedy } of store.summary.problems || []) {
+  for (const { kind, severity, what, where, evidence, remedy } of store.summary.problems || []) {
     const title = where ? `${where}: ${what}` : what.charAt(0).toUpperCase() + what.slice(1);
-    yield { state: { critical: "bad", note: "off" }[severity] || "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true };
+    yield { state: { critical: "bad", note: "off" }[severity] || "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true, isFolded: kind === "reload_refused" };
   }
   for (const service of store.services) {
     if (service.state === "bad") yield { state: "bad", title: service.title, text: [describeState(service), counts(service.servers)].filter(Boolean).join(": "), service: service.name, more: age(store.at - service.changed_at) };
@@ -156,9 +163,16 @@ function* clusterTroubles() {
   if (!cluster) return;
   const outage = cluster.maintenance, newest = cluster.newest_version;
   if (outage) yield { state: "held", title: `${outage.node} is ${outage.action}`, text: `by ${outage.by}${outage.reason ? `: ${outage.reason}` : ""}` };
-  if (newest?.failure) yield { state: "warn", title: `Version ${newest.number} of the configuration stopped`, text: newest.failure };
+  if (newest?.failure && !hasRecovered(cluster)) yield { state: "warn", title: `Version ${newest.number} of the configuration stopped`, text: newest.failure, isFolded: true };
   for (const name of cluster.missing_nodes ?? []) yield { state: "warn", title: name, text: "is missing from the cluster" };
   for (const [server, nodes] of Object.entries(cluster.disagreements)) yield { state: "warn", title: server, text: `down only for ${nodes.join(", ")}: check the network of these nodes` };
+}
+
+/** Tell whether a failed version is over: all nodes run the good one, and none is left with a refused edit. */
+function hasRecovered({ newest_version: newest, nodes }) {
+  const good = newest.is_complete ? newest.number : newest.good || newest.previous;
+  const sharing = Object.values(nodes).filter((node) => Number.isInteger(node.version_running));
+  return sharing.length > 0 && sharing.every((node) => node.version_running === good && !node.version_differs && !node.refused);
 }
 
 /** Report a server that is down in several services once, and the servers of one service together. */

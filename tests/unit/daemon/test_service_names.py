@@ -203,3 +203,12 @@ def test_config_explain_takes_the_name(tmp_path, capsys):
 
     assert main(["config", "explain", "post", str(file)]) == 0
     assert capsys.readouterr().out.startswith("virtual_server group mail TCP")
+
+
+async def test_why_explains_the_servers_of_a_service(rig, ask):
+    await rig.fails(A)
+    status, text = await ask("why", "shop")
+    assert status == 0
+    assert f"[{A}]:tcp:80 of [10.0.0.2]:tcp:80: down" in text
+    assert len(json.loads((await ask("why", "10.0.0.1:80", "--json"))[1])) == 2
+    assert (await ask("why", "shob"))[0] == (await ask("why", "shop", "--service", "post"))[0] == 1

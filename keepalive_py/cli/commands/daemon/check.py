@@ -24,14 +24,18 @@ from keepalive_py.cli.terminal import Colorizer, format_duration, format_millise
 
 Row = dict[str, Any]
 
+SERVER_HELP = "real server: ADDRESS, ADDRESS:PORT, or a name as printed"
 
-def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "server", metavar="SERVER", help="real server: ADDRESS, ADDRESS:PORT, or a name as printed"
-    )
+
+def arguments(parser: argparse.ArgumentParser, help: str = SERVER_HELP) -> None:
+    parser.add_argument("server", metavar="SERVER", help=help)
     service_option(parser)
     control_argument(parser)
     json_argument(parser)
+
+
+def why_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser, f"{SERVER_HELP}; or a service, for all its servers")
 
 
 def run(client: Client, args: argparse.Namespace) -> int:
@@ -45,13 +49,16 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 def why(client: Client, args: argparse.Namespace) -> int:
     servers = client.get("/v1/servers", server=args.server, service=args.service)["servers"]
+    if not servers and not args.service:
+        servers = client.get("/v1/servers", service=args.server)["servers"]
     if args.json:
         print_json(servers)
     elif servers:
         paint = Colorizer()
         print("\n".join(line for server in servers for line in explain(server, paint)))
     else:
-        print(f"keepalive-ctl: there is no real server {args.server}", file=sys.stderr)
+        rest = f" in {args.service}" if args.service else ", and no such service with servers"
+        print(f"keepalive-ctl: there is no real server {args.server}{rest}", file=sys.stderr)
     return 0 if servers else 1
 
 
@@ -121,6 +128,6 @@ def check_lines(check: Row, paint: Colorizer) -> Iterator[str]:
 COMMANDS = (
     Command("checks run", "run the checks of a real server now", arguments, asking(run)),
     Command(
-        "why", "explain the state of a real server: its checks and latest events", arguments, asking(why)
+        "why", "explain the state of a real server: its checks and latest events", why_arguments, asking(why)
     ),
 )

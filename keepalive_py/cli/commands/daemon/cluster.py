@@ -10,7 +10,7 @@ from typing import Any
 
 from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
-from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, table
+from keepalive_py.cli.terminal import MESSAGE_WIDTH, Cell, Colorizer, format_duration, table, wrap_message
 from keepalive_py.problem import Problem
 
 Row = Mapping[str, Any]
@@ -26,6 +26,7 @@ HEADS = (
     "Problem",
     "Addresses",
 )
+MAX_ADDRESSES = 2  # of a node, on a terminal
 EXIT_NOT_FOLLOWED = 1
 EXIT_NEEDS_ATTENTION = 1
 EXIT_MUST_STAY = 1
@@ -56,12 +57,20 @@ def run(client: Client, args: argparse.Namespace) -> int:
         elif not reply:
             print("no cluster: there is no `cluster` block in the configuration")
         else:
-            print("\n".join((*table(HEADS, map(cells, rows(reply)), Colorizer()), *remarks(reply))))
+            print(
+                "\n".join(
+                    (*table(HEADS, map(cells, rows(reply)), Colorizer()), *map(wrapped, remarks(reply)))
+                )
+            )
 
     repeat(show, args.watch)
     if not reply or reply["error"]:
         return EXIT_NOT_FOLLOWED
     return EXIT_NEEDS_ATTENTION if args.check and not is_in_order(reply) else 0
+
+
+def wrapped(remark: str) -> str:
+    return remark if len(remark) <= MESSAGE_WIDTH else "\n".join(wrap_message(remark)).lstrip()
 
 
 def is_in_order(reply: Row) -> bool:
@@ -110,8 +119,15 @@ def cells(row: Row) -> Sequence[Cell]:
         ("red" if down else "", str(down)),
         "-" if rate is None else str(rate),
         problem_cell(row),
-        ", ".join(row.get("addresses", ())) or "-",
+        addresses_cell(row.get("addresses", ())),
     )
+
+
+def addresses_cell(addresses: Sequence[str]) -> Cell:
+    """A script that searches the output gets all of them."""
+    if len(addresses) > MAX_ADDRESSES and sys.stdout.isatty():
+        return f"{addresses[0]} and {len(addresses) - 1} more"
+    return ", ".join(addresses) or "-"
 
 
 def configuration_cell(row: Row) -> Cell:
