@@ -63,7 +63,7 @@ def run(args: argparse.Namespace) -> int:
     if args.switch:
         switch = Switch(args.switch, tuple(args.node), tuple(args.mate), args.router_id)
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
-    if not loaded.config.virtual_servers:
+    if loaded.config.local_address_groups and not loaded.config.virtual_servers:
         print(NO_SERVICES, file=sys.stderr)
     return 0
 
