@@ -160,7 +160,8 @@ def problem_cell(row: Row) -> Cell:
 
 def node_remarks(reply: Row) -> Iterator[str]:
     for name in reply.get("missing_nodes", ()):
-        yield f"{name} is missing: start it, or if it has left for good: `keepalive-ctl cluster forget {name}`"
+        command = f"keepalive-ctl cluster forget {name}"
+        yield f"{name} is missing: start it, or if it has left for good: `{command}`"
     for name, node in reply["nodes"].items():
         if node.get("version_differs"):
             number = node["version_running"]
