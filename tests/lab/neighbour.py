@@ -24,6 +24,7 @@ class Neighbour(contextlib.ExitStack):
 
     def __init__(self, prefix):
         super().__init__()
+        self.turn_time = TURN_TIME
         self._servers = [f"{prefix}{number}" for number in range(231, 236)]
         self._drained, self._flapping = self._servers[1:3]
         self._is_ipv6 = ":" in prefix
@@ -96,7 +97,7 @@ class Neighbour(contextlib.ExitStack):
             names.zone = [f"{NAME}.example. 0 {kind} {server}" for server in listed]
 
     def _stir(self, set_drain, is_over):
-        for turn in itertools.takewhile(lambda _: not is_over.wait(TURN_TIME), range(MAX_TURNS)):
+        for turn in itertools.takewhile(lambda _: not is_over.wait(self.turn_time), range(MAX_TURNS)):
             with self._turn:
                 self._publish(turn)
                 if turn % 4 < 2:

@@ -6,16 +6,17 @@ import argparse
 import contextlib
 import sys
 import tempfile
+from itertools import islice
 from pathlib import Path
 
 from releases.installation import Installation
 
 from lab.rollouts.changes import Change, generate
+from lab.rollouts.crowded_node import FILE, CrowdedNode
 from lab.rollouts.law import harms_clients, roll_out
-from lab.rollouts.site import Site
-
-# Where harm reaches all nodes again and again, the addresses would stay away for minutes.
-NO_DAMPING = "hold_down 1\ndamping_half_life 0"
+from lab.rollouts.site import NO_DAMPING, Site
+from lab.rollouts.slip_law import play_slips
+from lab.rollouts.slips import generate_slips
 
 
 def play(site: Site, changes: list[Change]) -> int:
@@ -44,7 +45,7 @@ def play_control(site: Site, changes: list[Change]) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("count", type=int, help="the number of changes; every other one is harmful")
+    parser.add_argument("count", type=int, help="the number of changes")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--first", type=int, default=0, help="skip the changes before this number")
     parser.add_argument("--release", metavar="COMMIT", help="run this release from the git history")
@@ -53,11 +54,16 @@ def main() -> int:
         "--keep", type=Path, metavar="DIRECTORY", help="keep files and logs in this new directory"
     )
     parser.add_argument("--neighbour", action="store_true", help="add a service that changes all the time")
+    parser.add_argument("--slips", action="store_true", help="try derived slips on one crowded node")
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
         directory = args.keep or Path(stack.enter_context(tempfile.TemporaryDirectory()))
         directory.mkdir(exist_ok=True)
         programs = Installation(directory / "release", args.release).bin if args.release else None
+        if args.slips:
+            node = stack.enter_context(contextlib.closing(CrowdedNode(directory, programs)))
+            slips = enumerate(generate_slips(FILE, args.seed))
+            return play_slips(node, list(islice(slips, args.first, args.count)))
         announcer_lines = NO_DAMPING if args.release or args.control else ""
         site = stack.enter_context(
             contextlib.closing(Site(directory, programs, announcer_lines, has_neighbour=args.neighbour))

@@ -40,6 +40,8 @@ ANSWER_TIMEOUT = 5.0  # s
 MAX_VISITORS = 32  # threads; enough for all requests to time out
 MAX_TRAFFIC_TIME = 7200.0  # s
 REQUESTS_PER_LOOK = 18  # to each service, so that all nodes, servers and local addresses get some
+# Where harm reaches all nodes again and again, the addresses would stay away for minutes.
+NO_DAMPING = "hold_down 1\ndamping_half_life 0"
 
 
 class Site:
@@ -125,7 +127,7 @@ class Site:
                 node.ip(f"link add {name} up type veth peer name {name}-end", f"link set {name}-end up")
             self._servers.ip(f"route add 10.200.{number}.0/24 via 10.3.0.{number}")
 
-    def _start_node(self, number: int, file: SharedFile) -> None:
+    def _start_node(self, number: int, file: SharedFile, *, has_cluster: bool = True) -> None:
         home = self._directory / f"node{number}"
         home.mkdir()
         options = ("-i", home.name, "--dataplane", "nftables", "--state-directory", str(home / "state"))
@@ -133,10 +135,11 @@ class Site:
         daemon.program = str(self._programs / "keepalive-py")
         self.daemons[number] = daemon
         self.write(number, file)
-        (home / "keepalive_py.conf").write_text(
-            f"cluster {{\nnode {home.name}\nendpoint {ETCD}\nconfig_file {daemon.config}\n"
-            f"settle_time {SETTLE_TIME}\n}}\n"
-        )
+        if has_cluster:
+            (home / "keepalive_py.conf").write_text(
+                f"cluster {{\nnode {home.name}\nendpoint {ETCD}\nconfig_file {daemon.config}\n"
+                f"settle_time {SETTLE_TIME}\n}}\n"
+            )
         daemon.start()
         self._stack.callback(daemon.kill)
         self._start_bird(self._nodes[number], number)
@@ -150,12 +153,15 @@ class Site:
 
     # ------------------------------------------------------------ the operator
 
-    def text_of(self, file: SharedFile) -> str:
+    def _announcer_text(self) -> str:
         lines = ["local_as 65101", "drain_time 1"]
         lines += [f"@node{number} state_directory {self._directory}/node{number}/state" for number in NODES]
         lines += ["peer switch {", "address 10.0.0.254", "remote_as 65000", "bfd off"]
         lines += [f"@node{number} local 10.0.0.{number}" for number in NODES]
-        text = file.text("\n".join((*lines, "}", self._announcer_lines, "")))
+        return "\n".join((*lines, "}", self._announcer_lines, ""))
+
+    def text_of(self, file: SharedFile) -> str:
+        text = file.text(self._announcer_text())
         if self._neighbour is not None:
             local = [f"@node{number} 10.200.{number}.99" for number in NODES]
             text += "\n".join(("local_address_group neighbour {", *local, "}"))
