@@ -159,7 +159,13 @@ class Announcer(Component):
             for address, state in self.task.vips.states().items():
                 obstacle = self.task.vips.obstacle_of(address)
                 export = None if state in VISIBLE else self.task.export_of(address)
-                yield HeldAddress(address, AddressState(state.value), obstacle=obstacle, export=export)
+                yield HeldAddress(
+                    address,
+                    AddressState(state.value),
+                    obstacle=obstacle,
+                    export=export,
+                    is_undecided=self.task.vips.is_undecided(address),
+                )
 
     def unmanaged_exports(self) -> set[Address]:
         """Return the addresses of virtual servers that are exported, but in no `prefix`."""

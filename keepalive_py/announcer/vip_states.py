@@ -160,6 +160,10 @@ class VipStates:
         result = self._eligibilities.get(address)
         return str(result) if result is not None and result.standing is Tristate.NO else ""
 
+    def is_undecided(self, address: Address) -> bool:
+        result = self._eligibilities.get(address)
+        return result is not None and result.standing is Tristate.UNKNOWN
+
     def draining_services(self) -> dict[Address, Collection[ServiceKey]]:
         """Return the keys in IPVS of the services of draining addresses."""
         return {

@@ -189,6 +189,7 @@ class Assembly:
             addresses=node.addresses,
             problems=self.components.problems,
             handshakes=diagnosis.handshakes,
+            describe_limits=limits.describe,
             forget_withdrawals=announcer.forget_withdrawals,
         )
         trials = ReloadTrials(reloader, lambda: NodeTrial(trial_parts))

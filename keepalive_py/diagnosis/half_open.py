@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
@@ -27,10 +27,8 @@ Connection = tuple[object, ...]
 Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, with their ports
 
 
-def read_sample(
-    dataplane: str, *, copies_too: bool = False, protocols: Collection[Protocol] = (Protocol.TCP,)
-) -> list[Session]:
-    """Return connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
+def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
+    """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
     if dataplane == "ipvs":
         with (thread_net() / kernel.CONNECTIONS).open() as lines:
             sessions = list(proc.parse(islice(lines, SAMPLE_SIZE)))
@@ -43,7 +41,7 @@ def read_sample(
                     if copies_too or not kernel.is_copy(view, state, timeout, longest_copy):
                         sessions.append(Session(*flow, state, timeout))
     # An entry without the client's port is a template of persistence.
-    return [each for each in sessions if each.protocol in protocols and each.client_port]
+    return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
 
 
 def traffic_stamp(dataplane: str) -> str:

@@ -178,6 +178,9 @@ class Path:
                     if lost
                     else passed(Step.WAY_BACK, "the local addresses are answered")
                 )
+                if lost:  # the answer to a large probe can be lost in the same way
+                    yield untested(Step.MTU, "it takes local addresses that are all answered")
+                    return
             yield from self._packet_size(prober)
 
     def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:

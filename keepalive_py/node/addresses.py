@@ -43,13 +43,15 @@ class Export:
 class HeldAddress:
     """`is_exclusive`: one node serves it at a time. `obstacle` is why this node could not serve it, whatever
     drains and delays make of its state; "" if it could, or if that is not known yet. `export` is set
-    while a routing daemon should not export it."""
+    while a routing daemon should not export it. `is_undecided`: it keeps its state only until the first
+    verdicts on its services."""
 
     address: Address
     state: AddressState
     is_exclusive: bool = False
     obstacle: str = ""
     export: Export | None = None
+    is_undecided: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,9 +2,11 @@
 
 import contextlib
 
+from lab.rollouts import crowded_node
 from lab.rollouts.changes import Change, ServerFailure, Service, SharedFile
 from lab.rollouts.law import roll_out
 from lab.rollouts.site import Site
+from lab.rollouts.slips import lost_digits
 
 FILE = SharedFile()
 NEW_PORT = Service("192.0.2.10", 443, server_ports=(8443, 8443))
@@ -26,3 +28,19 @@ def test_harmful_changes_stop_at_the_first_node_and_a_harmless_one_completes(tmp
         failure = ServerFailure("10.3.0.11", is_silent=False, delay=0.5)
         outcome = roll_out(site, Change("a local address more", False, FILE, edited, 2, failure))
         assert outcome.is_right, outcome
+
+
+def test_a_crowd_hides_neither_a_quiet_service_nor_the_drops_of_a_limit(tmp_path):
+    causes = {
+        "virtual_server 192.0.2.2 5432 {": "(db): has clients",
+        "max_connections 10": "(api): its lower `max_connections` turns clients away",
+    }
+    slips = list(lost_digits(crowded_node.FILE.splitlines()))
+    with contextlib.closing(crowded_node.CrowdedNode(tmp_path)) as node:
+        node.start(crowded_node.FILE)
+        node.fill(15_000)
+        with node.visited():
+            for line, cause in causes.items():
+                node.write(1, next(slip.text for slip in slips if line in slip.lines))
+                result = node.ctl(1, "reload", "--trial", "60")
+                assert cause in " ".join(result.stderr.split()), result

@@ -18,16 +18,20 @@ from typing import Final, NamedTuple
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.trial.views import NodeView, ServerPath, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
-from keepalive_py.net import Address, Endpoint
+from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.problem import Problem, Severity, merged, service_in
 
 __all__ = ["Judgement", "judge_change"]
 
 MIN_STUCK: Final = 2  # handshakes at one server; a single one may be a stray packet
 VRRP_START_TIME: Final = 2.0  # s for which a changed instance may wait for its interface and its trackers
-LISTING_TIME: Final = 10.0  # s for which a changed pool may wait for its first servers
+LISTING_TIME: Final = 10.0  # s for which a changed pool may wait for its first servers and their checks
+RIVAL_TIME: Final = 25.0  # s in which VRRP itself notices a second master by its gratuitous ARP
+MIN_DROPPED: Final = 5  # attempts to connect; fewer may be those of one client
+LIMIT_TIME: Final = 2.0  # s over which a limit is judged at least, so that one burst does not decide
+MAX_NAMED: Final = 10  # places in one line
 # The services and their servers show these more exactly: the problems do not know what the file has changed.
 JUDGED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
 
@@ -62,21 +66,56 @@ def judge_change(before: NodeView, after: NodeView) -> Judgement:
             failures.append(weighed)
         else:
             unverified.append(weighed)
-    return Judgement(merged(failures), merged(unverified), _needs_time(before, after))
+    names = _names_by_place({**after.services, **before.services}) if findings else {}
+    return Judgement(
+        [_with_names(problem, names) for problem in merged(failures)],
+        [_with_names(problem, names) for problem in merged(unverified)],
+        _needs_time(before, after),
+    )
+
+
+def _names_by_place(services: Mapping[ServiceKey, ServiceView]) -> dict[str, set[str]]:
+    names: dict[str, set[str]] = {}
+    for key, service in services.items():
+        if service.name:
+            names[str(key)] = {service.name}
+            if key.endpoint is not None:
+                names.setdefault(f"VIP {key.endpoint.address}", set()).add(service.name)
+    return names
+
+
+def _with_names(problem: Problem, names: Mapping[str, set[str]]) -> Problem:
+    """Spell out its places for people. `all_places` stays as `expected_problem` takes it."""
+    places = sorted(problem.all_places, key=lambda place: (not problem.has_first_place(place), place))
+    labels = []
+    for place in places[:MAX_NAMED]:
+        own = sorted(names.get(service_in(place), ()))[:MAX_NAMED]
+        labels.append(f"{place} ({', '.join(own)})" if own else place)
+    more = f" and {len(places) - MAX_NAMED} more" if len(places) > MAX_NAMED else ""
+    return replace(problem, where=", ".join(labels) + more, places=problem.all_places)
 
 
 def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    yield from _of_removed_services(before, after)
     for key, service in after.services.items():
+        old = before.services.get(key)
         if key in after.unaffected:
             if _has_gone_down(key, before, after):
                 yield _unverified("has lost its quorum, but the edit does not concern it", key)
-        elif not service.is_emptied and not service.is_suspended:
-            yield from _of_service(key, before.services.get(key), service, after.blind_spot)
-            if after.age >= LISTING_TIME and _has_only_new_stand_ins(before.services.get(key), service):
+        elif service.is_suspended or _awaits_first_checks(service, after):
+            continue
+        elif service.is_emptied:
+            yield from _of_emptied_service(key, old, service)
+        else:
+            yield from _of_limits(key, service)
+            yield from _of_service(key, old, service, after.blind_spot)
+            if after.age >= LISTING_TIME and _has_only_new_stand_ins(old, service):
                 yield from _of_listed_servers(key, service)
-    yield from _moved_services(before, after)
     yield from _of_addresses(before, after)
-    yield from _new_critical_problems(before.problems, after.problems)
+    yield from _of_elections(before, after)
+    yield from _of_problems(before, after)
+    if after.is_overdue:
+        yield from _of_open_verdicts(before, after)
 
 
 def _needs_time(before: NodeView, after: NodeView) -> bool:
@@ -85,11 +124,42 @@ def _needs_time(before: NodeView, after: NodeView) -> bool:
             continue
         if not service.is_checked or _has_only_new_stand_ins(before.services.get(key), service):
             return True
+        if service.lowered_limits and service.counts.seconds < LIMIT_TIME:
+            return True
+    for address, election in after.elections.items():
+        if election.is_open or (after.age < RIVAL_TIME and _may_have_unseen_rival(address, before, after)):
+            return True
     if after.age >= VRRP_START_TIME:
         return False
     return any(
         _has_left_vrrp(before.addresses.get(address), held) for address, held in after.addresses.items()
     )
+
+
+def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    """The time is over. A verdict that heads for an outage fails, because nobody would undo that later. A
+    check that is merely slow has shown no fault, and the same edit could never pass."""
+    served = {key.endpoint.address for key, old in before.services.items() if key.endpoint and old.is_up}
+    undecided = {address for address, held in after.addresses.items() if held.is_undecided} & served
+    waited = f"no verdict after {after.age:.0f} s"
+    remedy = "correct its servers and health checks, or give the trial more time"
+    for key, service in after.services.items():
+        if key in after.unaffected or service.is_suspended:
+            continue
+        old = before.services.get(key)
+        holds_up_address = key.endpoint is not None and key.endpoint.address in undecided
+        if _has_only_new_stand_ins(old, service):
+            what = "still depends on former servers that its pool no longer lists"
+        elif service.is_checked:
+            continue
+        elif service.is_about_to_fail and (holds_up_address or (old is not None and old.is_up)):
+            what = "keeps its quorum only until its failing health checks have used up their retries"
+        elif holds_up_address and not service.is_up:
+            what = "has no working server yet, and can still make the node withdraw its address"
+        else:
+            yield _unverified("has new health checks that have not ended", key, waited)
+            continue
+        yield _critical(Problem("verdict_open", what, str(key), waited, remedy))
 
 
 def _critical(problem: Problem) -> Problem:
@@ -125,8 +195,75 @@ def _of_service(
     yield from _of_checks(key, old_servers, new)
     yield from _of_new_servers(key, old_servers, new, old_pools, had_clients=was_up)
     yield from _of_kept_servers(key, old_servers, new)
-    if new.is_changed and not any(server.completed for server in new.servers.values()):
+    if new.is_changed and old is not None and was_up:
+        yield from _of_edited_pool(key, old, new)
+    if new.is_changed and not _has_served(key, new):
         yield _unseen_service(key, new, blind_spot)
+
+
+def _awaits_first_checks(service: ServiceView, view: NodeView) -> bool:
+    """A pool that is replaced under `alpha`, or by one from DNS, begins without its quorum."""
+    if service.is_up or service.is_checked or view.age >= LISTING_TIME:
+        return False
+    return not service.servers or any(server.awaits_check for server in service.servers.values())
+
+
+def _of_emptied_service(key: ServiceKey, old: ServiceView | None, new: ServiceView) -> Iterator[Problem]:
+    if old is not None and old.is_up and old.connections:
+        what = "has clients, and is left without a server that has a weight"
+        remedy = "give a server a weight; to end the service, drain its servers or remove it"
+        yield _critical(Problem("service_emptied", what, str(key), _describe_clients(old), remedy))
+    elif new.is_changed:
+        yield _unverified("has no server with a weight, so its settings were not tried", key)
+
+
+def _describe_clients(service: ServiceView) -> str:
+    clients = f", known clients: {len(service.clients)}" if service.clients else ""
+    return f"connections: {service.connections}{clients}"
+
+
+def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
+    """To drop a peak is what a limit is for. To drop most clients is a mistake."""
+    if not service.lowered_limits:
+        return
+    counts = service.counts
+    limits = " or ".join(f"`{keyword}`" for keyword in service.lowered_limits)
+    evidence = f"{counts.dropped} of {counts.dropped + counts.admitted} attempts to connect"
+    if counts.is_full:
+        evidence = "all servers are at their `uthreshold`"
+    what = f"its lower {limits} turns clients away"
+    problem = Problem("clients_dropped", what, str(key), evidence, "raise the limit", Severity.NOTE)
+    drops_most = counts.dropped >= MIN_DROPPED and counts.dropped > counts.admitted
+    if counts.seconds >= LIMIT_TIME and (drops_most or counts.is_full):
+        yield _critical(problem)
+    elif counts.dropped:
+        yield problem
+    elif not counts.admitted:
+        yield _unverified(f"no new connection was counted to try its lower {limits}", key)
+
+
+def _of_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iterator[Problem]:
+    """What may be meant, and may harm clients although their handshakes complete."""
+    for endpoint, server in old.servers.items():
+        if endpoint not in new.servers and server.connections and not server.source:
+            evidence = f"connections: {server.connections}"
+            yield _unverified("is removed while it has clients", f"{endpoint} of {key}", evidence)
+    old_pools = {server.source for server in old.servers.values() if server.source}
+    for endpoint, server in new.servers.items():
+        if endpoint not in old.servers and server.source not in old_pools and server.is_in_pool:
+            what = "is new, and a trial cannot tell whether the right application answers there"
+            yield _unverified(what, f"{endpoint} of {key}")
+    if new.was_down:
+        yield _unverified("had no quorum until its first health checks had passed", key)
+    for keyword in new.untestable:
+        yield _unverified(f"has another `{keyword}`, whose effect a trial cannot see", key)
+
+
+def _has_served(key: ServiceKey, service: ServiceView) -> bool:
+    """IPVS does not show whether a flow of UDP was answered, but it counts the answers that pass it."""
+    if key.protocol is Protocol.UDP and service.counts.admitted and service.counts.packets_out:
+        return True
+    return any(server.completed for server in service.servers.values())
 
 
 def _has_gone_down(key: ServiceKey, before: NodeView, after: NodeView) -> bool:
@@ -186,6 +323,10 @@ def _check_failure(service: ServiceView) -> str:
 
 
 def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> Problem:
+    if service.counts.admitted:
+        return _unverified("new clients arrive, but none was seen to get an answer", key, blind_spot)
+    if key.protocol is Protocol.UDP and service.counts.packets_in:
+        return _unverified("only the clients from before the change were seen", key)
     what = "no client was seen to connect"
     if any(server.is_probe_answered for server in service.servers.values()):
         return _unverified(what, key, "its servers answer probes, but the way back to clients is untested")
@@ -263,7 +404,11 @@ def _of_kept_servers(
         former = old.get(endpoint)
         if former is None or former.check_failure or _evidence(former) is Evidence.FAILS:
             continue
-        if server.was_in_pool:
+        if server.is_idle_backup:
+            if former.path != server.path and _evidence(server) is Evidence.FAILS:
+                cause = _failing_path(key, endpoint, server).evidence
+                yield _unverified("has a changed backup server that does not work", key, cause)
+        elif server.was_in_pool:
             groups.setdefault((former.path, server.path), []).append(endpoint)
     is_service_working = any(_evidence(server) is Evidence.WORKS for server in new.servers.values())
     for (old_path, new_path), members in groups.items():
@@ -293,19 +438,36 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
     return _critical(Problem("handshakes_fail", what, str(key), evidence, remedy))
 
 
-def _moved_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """To delete a service is meant. But a slip in its address, port or protocol also looks like that."""
     added = {
-        frozenset(service.servers): key
+        trait: key
         for key, service in after.services.items()
         if key not in before.services
+        for trait in _traits(key, service)
     }
     for key, service in before.services.items():
-        successor = added.get(frozenset(service.servers))
-        if key not in after.services and service.has_connections and successor is not None:
+        if key in after.services:
+            continue
+        successor = next((added[trait] for trait in _traits(key, service) if trait in added), None)
+        if service.connections and successor is not None:
             what = f"has clients, and the file turns it into {successor}"
             remedy = "correct its first line; or add the new service first, and remove this one later"
-            yield _critical(Problem("service_moved", what, str(key), remedy=remedy))
+            yield _critical(Problem("service_moved", what, str(key), _describe_clients(service), remedy))
+        elif service.connections or service.clients:
+            yield _unverified(f"is removed while it has clients ({_describe_clients(service)})", key)
+        else:
+            yield _unverified("is removed, and no client of it was seen", key, before.blind_spot)
+
+
+def _traits(key: ServiceKey, service: ServiceView) -> Iterator[object]:
+    """Yield what a service keeps through a slip in its first line."""
+    if service.name:
+        yield service.name
+    for endpoint, server in service.servers.items():
+        yield endpoint
+        if key.endpoint is not None and server.path.forwarding in (Forwarding.DR, Forwarding.TUN):
+            yield key.endpoint.address, endpoint.address  # its port follows that of the service
 
 
 # ---------------------------------------------------------------- addresses
@@ -317,6 +479,11 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
         if key.endpoint is not None and not service.is_emptied:
             in_use.setdefault(key.endpoint.address, []).append(key)
     emptied = {key.endpoint.address for key in after.services if key.endpoint is not None} - in_use.keys()
+    starting = {
+        key.endpoint.address
+        for key, service in after.services.items()
+        if key.endpoint is not None and key not in after.unaffected and _awaits_first_checks(service, after)
+    }
     for address, old in before.addresses.items():
         new = after.addresses.get(address)
         where = f"VIP {address}"
@@ -325,6 +492,8 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 what = "still has services, but this node would never announce or hold it"
                 remedy = "put it back into a `prefix` of bgp_announcer, or into its vrrp_instance"
                 yield _critical(Problem("address_lost", what, where, remedy=remedy))
+        elif address in starting:
+            continue
         elif _has_left_vrrp(old, new):
             if after.age >= VRRP_START_TIME:
                 what = "this node can no longer be its master"
@@ -360,6 +529,28 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 yield _unverified("is new, and in no `prefix` or vrrp_instance", f"VIP {address}")
 
 
+def _of_elections(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    for address, election in after.elections.items():
+        where = f"vrrp_instance {election.instance}"
+        if election.rivals:
+            evidence = f"{', '.join(election.rivals)} answers for {address} too"
+            remedy = "give the instance the same virtual_router_id on all nodes, and check its peers"
+            yield _critical(
+                Problem("vrrp_second_master", "another node is master too", where, evidence, remedy)
+            )
+        elif election.is_open:
+            yield _unverified("its election has not ended", where)
+        elif _may_have_unseen_rival(address, before, after):
+            yield _unverified("has become master, and cannot ask whether another node is too", where)
+
+
+def _may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) -> bool:
+    def is_master(view: NodeView) -> bool:
+        return address in view.addresses and view.addresses[address].state is AddressState.SERVING
+
+    return not after.elections[address].is_asked and is_master(after) and not is_master(before)
+
+
 def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
     """`keys` are the services of one address."""
     are_edited_up = all(after.services[key].is_up for key in keys if key not in after.unaffected)
@@ -377,6 +568,16 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 
 
 # ---------------------------------------------------------------- problems
+
+
+def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    problems = list(_new_critical_problems(before.problems, after.problems))
+    unaffected = set(map(str, after.unaffected)) if problems else set()
+    for problem in problems:
+        if unaffected.issuperset(map(service_in, problem.all_places)):
+            yield _unverified(f"{problem.what}, but the edit does not concern it", problem.where)
+        else:
+            yield problem
 
 
 def _new_critical_problems(before: Iterable[Problem], after: Iterable[Problem]) -> Iterator[Problem]:

@@ -9,7 +9,7 @@ from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.daemon.trial.services import ConfiguredServer, ConfiguredServices
 from keepalive_py.daemon.trial.traffic import Traffic
-from keepalive_py.daemon.trial.views import ServerView, ServiceView
+from keepalive_py.daemon.trial.views import Counts, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.diagnosis.server_probes import Member, ProbeResult
@@ -25,25 +25,38 @@ __all__ = ["Changes", "ServiceReader", "compare"]
 
 class Changes(NamedTuple):
     """What follows from the two configurations alone. `affected` are the servers to probe, the most urgent
-    first. `barred` has, by service, the recent clients that its new access lists deny."""
+    first. `barred` has, by service, the recent clients that its new access lists deny. The last two have
+    keywords for each changed service."""
 
     services: Collection[ServiceKey] = ()
     access_lists: Collection[ServiceKey] = ()
     affected: Collection[Member] = ()
     barred: Mapping[ServiceKey, Mapping[Address, str]] = {}
+    lowered_limits: Mapping[ServiceKey, Collection[str]] = {}
+    untestable: Mapping[ServiceKey, Collection[str]] = {}
 
 
 def compare(
-    old: ConfiguredServices, new: ConfiguredServices, clients: Mapping[ServiceKey, Collection[Address]]
+    old: ConfiguredServices,
+    new: ConfiguredServices,
+    clients: Mapping[ServiceKey, Collection[Address]],
+    unaffected: Collection[ServiceKey] = (),
 ) -> Changes:
     """This takes long for a large configuration, so call it in a thread."""
-    changed = new.changed_since(old)
+    changed = new.changed_since(old).difference(unaffected)
     access_lists = {key for key in changed if new.access_lists(key) != old.access_lists(key)}
     barred = {}
     for key in access_lists:
         already_barred = _barred(old, key, clients.get(key, ()))
         barred[key] = _barred(new, key, set(clients.get(key, ())) - already_barred.keys())
-    return Changes(changed, access_lists, list(new.affected_since(old)), barred)
+    return Changes(
+        services=changed,
+        access_lists=access_lists,
+        affected=[(key, endpoint) for key, endpoint in new.affected_since(old) if key not in unaffected],
+        barred=barred,
+        lowered_limits={key: new.lowered_limits(key, old) for key in changed},
+        untestable={key: new.untestable_changes(key, old) for key in changed},
+    )
 
 
 def _barred(
@@ -68,6 +81,7 @@ class ServiceReader:
         self._traffic = traffic
         self._clients = clients
         self._pooled: set[Member] = set()  # the servers that were in the pool at some reading
+        self._were_down: set[ServiceKey] = set()
 
     async def read(
         self,
@@ -75,6 +89,7 @@ class ServiceReader:
         states: list[ServiceState],
         changes: Changes,
         unchecked: Collection[ServiceState],
+        counts: Mapping[ServiceKey, Counts],
     ) -> dict[ServiceKey, ServiceView]:
         """`states` belong to the configuration of `configured`, and no reload may run meanwhile."""
         views = {}
@@ -85,14 +100,22 @@ class ServiceReader:
                 endpoint: self._server((key, endpoint), server, states[server.block].servers[server.position])
                 for endpoint, server in configured.servers[key].items()
             }
+            is_up = any(map(_is_up, own))
+            if not is_up:
+                self._were_down.add(key)
             views[key] = ServiceView(
                 servers=servers,
+                name=next((state.vs.name for state in own if state.vs.name), ""),
                 is_changed=key in changes.services,
-                is_up=any(map(_is_up, own)),
+                is_up=is_up,
+                was_down=key in self._were_down,
                 is_emptied=all(_is_emptied(state.vs) for state in own),
                 is_suspended=all(state.suspended for state in own),
                 is_checked=not any(state in unchecked for state in own),
-                has_connections=key in self._traffic.connected,
+                is_about_to_fail=all(state in unchecked and _is_about_to_fail(state) for state in own),
+                counts=counts.get(key, Counts()),
+                lowered_limits=changes.lowered_limits.get(key, ()),
+                untestable=changes.untestable.get(key, ()),
                 clients=frozenset(self._clients.get(key, ())),
                 barred=changes.barred.get(key, {}),
                 has_new_access_list=key in changes.access_lists,
@@ -109,11 +132,13 @@ class ServiceReader:
             source=state.rs.source,
             checks=state.rs.checks,
             check_failure=_check_failure(state),
+            awaits_check=not state.alive and not state.is_failing,
             is_in_pool=state.is_usable,
             was_in_pool=member in self._pooled,
             is_idle_backup=_is_idle_backup(state),
             is_listed=state.rs.departure is Departure.NONE,
             is_ejected=state.ejection is not None,
+            connections=self._traffic.connections[member],
             completed=self._traffic.completed[member],
             stuck=self._traffic.stuck[member],
             is_probe_answered=probe.is_answered,
@@ -123,6 +148,20 @@ class ServiceReader:
 
 def _is_up(state: ServiceState) -> bool:
     return state.is_up and state.usable > 0 and not state.closed
+
+
+def _is_about_to_fail(state: ServiceState) -> bool:
+    usable = [server for server in state.servers if server.is_usable]
+    sound = [server for server in usable if not _is_retried(server)]
+    if len(sound) == len(usable) or any(server.rs.is_backup for server in sound):
+        return False
+    return sum(server.weight for server in sound) < max(1, state.vs.quorum - state.vs.hysteresis)
+
+
+def _is_retried(state: ServerState) -> bool:
+    return any(
+        checker.up and checker.failures and isinstance(checker.last, Failed) for checker in state.checkers
+    )
 
 
 def _is_idle_backup(state: ServerState) -> bool:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.trial.views import ServerPath
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.diagnosis.services import Server, Service, services_of
+from keepalive_py.kernel.codecs.conntrack import Flow
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
@@ -19,6 +21,15 @@ from keepalive_py.pools.members import fill_pools, source_of
 from keepalive_py.sessions.model import Session
 
 __all__ = ["ConfiguredServer", "ConfiguredServices", "find_unaffected"]
+
+# By field, the keywords of a virtual server that can harm a client after its handshake has completed.
+UNTESTABLE: Final = {
+    "persistence_timeout": "persistence_timeout",
+    "persistence_netmask": "persistence_granularity",
+    "persistence_engine": "persistence_engine",
+    "established_timeout": "est_timeout",
+    "proxy_protocol": "proxy_protocol",
+}
 
 
 class ConfiguredServer(NamedTuple):
@@ -60,7 +71,7 @@ class ConfiguredServices:
                 server = Server(endpoint, rs.forwarding, rs.tunnel)
                 servers[endpoint] = ConfiguredServer(service, server, path, block, position)
 
-    def member_of(self, session: Session) -> Member | None:
+    def member_of(self, session: Session | Flow) -> Member | None:
         """Return the service and the server of a connection; None if it belongs to none."""
         virtual = Endpoint(ip_address(session.virtual), session.virtual_port)
         protocol = Protocol(session.protocol)
@@ -95,6 +106,38 @@ class ConfiguredServices:
             lists += [("allow", self.config.allow_lists.get(name)) for name in vs.allow_list or ()]
             lists += [("deny", self.config.deny_lists.get(name)) for name in vs.deny_list or ()]
         return lists
+
+    def members(self, keys: Iterable[ServiceKey]) -> set[Member]:
+        return {(key, endpoint) for key in keys for endpoint in self.servers[key]}
+
+    def limiting_block(self, key: ServiceKey) -> int:
+        """Of several virtual servers for one service, the first with a limit decides."""
+        blocks = self.blocks[key]
+        return next((block for block in blocks if self.config.virtual_servers[block].has_limits), blocks[0])
+
+    def _limits(self, key: ServiceKey) -> dict[str, float]:
+        blocks = self.config.virtual_servers
+        vs = blocks[self.limiting_block(key)]
+        servers = (rs for block in self.blocks[key] for rs in blocks[block].primaries if rs.weight)
+        return {
+            "max_connections": vs.max_connections or math.inf,
+            "max_connection_rate": vs.max_connection_rate or math.inf,
+            "uthreshold": sum(rs.uthreshold or math.inf for rs in servers) or math.inf,
+        }
+
+    def lowered_limits(self, key: ServiceKey, old: ConfiguredServices) -> list[str]:
+        """Return the keywords by which a service admits fewer clients than before."""
+        if key not in old.blocks:
+            return []
+        former = old._limits(key)
+        return [keyword for keyword, limit in self._limits(key).items() if limit < former[keyword]]
+
+    def untestable_changes(self, key: ServiceKey, old: ConfiguredServices) -> list[str]:
+        if key not in old.blocks:
+            return []
+        before = old.config.virtual_servers[old.blocks[key][0]]
+        after = self.config.virtual_servers[self.blocks[key][0]]
+        return [word for name, word in UNTESTABLE.items() if getattr(before, name) != getattr(after, name)]
 
     def _settings(self, key: ServiceKey) -> list[object]:
         blocks = [self.config.virtual_servers[block] for block in self.blocks.get(key, ())]

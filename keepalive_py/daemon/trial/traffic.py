@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from ipaddress import ip_address
-from typing import TypeVar
+from typing import Final, TypeVar
 
+from keepalive_py.daemon.trial.connections import ConnectionReader
 from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.diagnosis.component import KERNEL_DATAPLANES
-from keepalive_py.diagnosis.half_open import UNPROVEN, read_sample
-from keepalive_py.diagnosis.handshake_counts import HandshakeCounter, Result
+from keepalive_py.diagnosis.half_open import HALF_OPEN, UNPROVEN
+from keepalive_py.diagnosis.handshake_counts import STUCK_TIME
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.server_probes import Member, ProbeResult, probe_servers
 from keepalive_py.errors import KeepaliveError
@@ -22,48 +25,117 @@ from keepalive_py.sessions.model import Session
 
 __all__ = ["Traffic"]
 
+MAX_CLIENTS: Final = 2000  # of one service, with which its access lists are tried
+ANSWER_RATIO: Final = 10  # answered flows of UDP for each other one, from which an answer is expected
+MIN_PAUSE: Final = 0.2  # s between two readings
+PAUSE_FACTOR: Final = 3  # a pause is at least so many times the processor time of a reading
+
 T = TypeVar("T")
 
 
 class Traffic:
     """The evidence of one phase of a trial: before the change, or after it.
 
-    What cannot be read stays unknown, and `blind_spot` says why."""
+    What cannot be read stays unknown, and `blind_spot` says why. `answering` are the services of UDP that
+    answered their clients before the change. A flow of theirs without an answer counts as stuck."""
 
-    def __init__(self, dataplane: str) -> None:
+    def __init__(self, dataplane: str, answering: Collection[ServiceKey] = ()) -> None:
+        self.answering = answering
         self.completed = Counter[Member]()
         self.stuck = Counter[Member]()
         self.probes: dict[Member, ProbeResult] = {}
         self.clients: dict[ServiceKey, set[Address]] = {}
-        self.connected: set[ServiceKey] = set()  # the services that have connections
+        self.connections = Counter[Member]()
+        self.readings = 0
         self.is_visible = dataplane in KERNEL_DATAPLANES
         self.blind_spot = ""
         if not self.is_visible:
             self.blind_spot = f"the packets of the dataplane {dataplane} do not pass this kernel"
         self._dataplane = dataplane
-        self._counter = HandshakeCounter()
+        self._reader = ConnectionReader(dataplane)
+        self._cost = 0.0  # s of a processor, of the last work
+        # Connections by their hash, because there can be very many:
+        self._older: set[int] | None = None
+        self._half_open_since: dict[int, float] = {}
 
     async def recall(self, services: ConfiguredServices, remembered: Handshakes) -> None:
         """Take the past from the kernel's table, and from what the diagnosis has `remembered`."""
-        sample = await self._read(services, (Protocol.TCP, Protocol.UDP))
-        present = [
-            session for session in sample if session.protocol == Protocol.UDP or session.state not in UNPROVEN
-        ]
-        self.connected = {key for _, (key, _) in _with_members(services, present)}
-        for session, member in _with_members(services, (*present, *remembered.completed)):
-            self.completed[member] += 1
-            self.clients.setdefault(member[0], set()).add(ip_address(session.client))
-        self.stuck.update(member for _, member in _with_members(services, remembered.stuck))
+        clients: dict[Member, list[bytes]] = {}
+        flows = {"ANSWERED": Counter[ServiceKey](), "UNANSWERED": Counter[ServiceKey]()}
 
-    async def count(self, services: ConfiguredServices) -> None:
-        """Add the handshakes that have ended since the last call. The first call only sets the beginning."""
-        sample = await self._read(services, (Protocol.TCP,))
-        if self.blind_spot and not sample:
-            return  # after an empty sample, all connections of the next one would look new
-        for session, result in self._counter.update(sample, time.monotonic()):
+        def read() -> None:
+            for member, session in self._reader.read(services, services.members(services.blocks)):
+                if session.state not in UNPROVEN:
+                    clients.setdefault(member, []).append(session.client)
+                if session.state in flows:
+                    flows[session.state][member[0]] += 1
+            for member, addresses in clients.items():
+                self.connections[member] = len(addresses)
+                self._add_clients(member, addresses)
+
+        await self._read(services, read)
+        self.answering = {
+            key
+            for key, count in flows["ANSWERED"].items()
+            if count >= ANSWER_RATIO * (flows["UNANSWERED"][key] + 1)
+        }
+        for session in remembered.completed:
             if member := services.member_of(session):
-                counts = self.completed if result is Result.COMPLETED else self.stuck
-                counts[member] += 1
+                self._add_clients(member, [session.client])
+        self.stuck.update(filter(None, map(services.member_of, remembered.stuck)))
+
+    def _add_clients(self, member: Member, addresses: list[bytes]) -> None:
+        self.completed[member] += len(addresses)
+        known = self.clients.setdefault(member[0], set())
+        known.update(map(ip_address, list(set(addresses))[: MAX_CLIENTS - len(known)]))
+
+    @property
+    def has_begun(self) -> bool:
+        return self._older is not None
+
+    async def count(self, services: ConfiguredServices, members: Collection[Member]) -> None:
+        """Count the handshakes with these servers. The first call only notes the older connections, so it
+        needs each server that a later one may have."""
+        if self._older is None:
+            connections = self._reader.read(services, members)
+            self._older = await self._read(
+                services, lambda: {hash(session[:5]) for _, session in connections}
+            )
+        elif members:
+            older = self._older
+            if counts := await self._read(services, lambda: self._count_new(services, members, older)):
+                completed, stuck = counts
+                self.completed |= completed
+                self.stuck |= stuck
+        self.readings += 1
+
+    async def pause(self) -> None:
+        await asyncio.sleep(max(MIN_PAUSE, PAUSE_FACTOR * self._cost))
+
+    def _count_new(
+        self, services: ConfiguredServices, members: Collection[Member], older: set[int]
+    ) -> tuple[Counter[Member], Counter[Member]]:
+        """Return the completed handshakes and the stuck ones."""
+        completed = Counter[Member]()
+        stuck = Counter[Member]()
+        half_open_since = {}
+        with contextlib.closing(self._reader.read(services, members)) as connections:
+            for member, session in connections:
+                connection = hash(session[:5])
+                if connection in older:
+                    continue
+                if _is_answered(session):
+                    completed[member] += 1
+                    if len(completed) == len(members):
+                        break
+                elif session.state in HALF_OPEN or (
+                    session.state == "UNANSWERED" and member[0] in self.answering
+                ):
+                    now = time.monotonic()
+                    half_open_since[connection] = self._half_open_since.get(connection, now)
+                    stuck[member] += now - half_open_since[connection] >= STUCK_TIME
+        self._half_open_since = half_open_since
+        return completed, stuck
 
     async def probe(self, services: ConfiguredServices, members: Collection[Member]) -> None:
         servers = [services.servers[key][endpoint] for key, endpoint in members]
@@ -75,22 +147,24 @@ class Traffic:
         if targets:
             self.probes.update(await self._on_host(services, send, "send probes") or {})
 
-    async def _read(self, services: ConfiguredServices, protocols: Collection[Protocol]) -> list[Session]:
-        def read() -> list[Session]:
-            return read_sample(self._dataplane, protocols=protocols)
-
-        return await self._on_host(services, read, "read the connections") or []
+    async def _read(self, services: ConfiguredServices, read: Callable[[], T]) -> T | None:
+        result = await self._on_host(services, read, "read the connections")
+        if self._reader.is_partial:
+            self.blind_spot = "the node has too many connections to read them all"
+        return result
 
     async def _on_host(self, services: ConfiguredServices, work: Callable[[], T], action: str) -> T | None:
         if not self.is_visible or not services.blocks:
             return None
         try:
-            result, _ = await timed_in_thread(services.config.global_defs.net_namespace_ipvs, work)
+            result, self._cost = await timed_in_thread(services.config.global_defs.net_namespace_ipvs, work)
         except (KeepaliveError, OSError) as error:
             self.blind_spot = f"cannot {action}: {error}"
             return None
         return result
 
 
-def _with_members(services: ConfiguredServices, sessions: Iterable[Session]) -> list[tuple[Session, Member]]:
-    return [(session, member) for session in sessions if (member := services.member_of(session))]
+def _is_answered(session: Session) -> bool:
+    if session.protocol == Protocol.TCP:
+        return session.state not in UNPROVEN
+    return session.state in ("ANSWERED", "ESTABLISHED")

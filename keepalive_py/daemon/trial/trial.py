@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Final
@@ -11,12 +12,14 @@ from keepalive_py.config.model import CheckConfig
 from keepalive_py.control.backend import TrialResult
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.daemon.trial.counts import DescribeLimits, ServiceCounts
+from keepalive_py.daemon.trial.elections import Elections
 from keepalive_py.daemon.trial.judge import Judgement, judge_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.traffic import Traffic
-from keepalive_py.daemon.trial.views import NodeView
+from keepalive_py.daemon.trial.views import Counts, NodeView
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.server_probes import Member
@@ -32,9 +35,13 @@ from keepalive_py.system.tasks import cancel_and_wait, start_task
 __all__ = ["NodeTrial", "TrialParts"]
 
 POLL_INTERVAL: Final = 0.2  # s
-PAUSE_FACTOR: Final = 4  # a pause is at least so many times as long as the look before it
+PAUSE_FACTOR: Final = 4  # a pause is so many times as long as the look before it
+MAX_PAUSE: Final = 2.0  # s; clients may be failing meanwhile
+COUNT_INTERVAL: Final = 1.0  # s
 MAX_FIRST_CHECK_TIME: Final = 10.0  # s for which a node that has just started waits for its health checks
 MAX_OVERTIME: Final = 60.0  # s that new health checks and probes may take beyond the time of the trial
+MIN_READINGS: Final = 3  # of the connections: the older ones, the new ones, and whether those are stuck
+ROUTING_TIME: Final = 2.0  # s until the routers have followed an announcement
 MAX_PROBED: Final = 512  # real servers in one trial
 MAX_REPORTED: Final = 10  # lines of each sort
 
@@ -48,6 +55,7 @@ class TrialParts:
     addresses: Callable[[], Collection[HeldAddress]]
     problems: Callable[[], list[Problem]]
     handshakes: Callable[[], Handshakes]
+    describe_limits: DescribeLimits
     forget_withdrawals: Callable[[float], None]
 
 
@@ -59,6 +67,8 @@ class NodeTrial:
         self._reloader = parts.reloader
         self._balancer = parts.balancer
         self._checks = PendingChecks(parts.balancer)
+        self._counts = ServiceCounts(parts.balancer, parts.describe_limits)
+        self._elections = Elections()
         self._began_at = parts.balancer.engine.clock()
         # The node before the change, which `begin` fills in:
         self._previous = parts.reloader.running.loaded
@@ -72,6 +82,9 @@ class NodeTrial:
         self._services = self._old_services
         self._changes = Changes()
         self._unaffected: set[ServiceKey] = set()
+        self._after = NodeView()
+        self._counted: dict[ServiceKey, Counts] = {}
+        self._unserved_at: dict[Address, float] = {}  # the last age at which an address was not served
 
     async def begin(self, had_quorum: Collection[str] = ()) -> None:
         await self._wait_for_first_checks()
@@ -84,6 +97,9 @@ class NodeTrial:
             self._services = self._old_services
             self._old_checks = self._checks.settings()
             await self._old_traffic.recall(self._old_services, self._parts.handshakes())
+            if self._old_traffic.blind_spot:
+                self._old_traffic.connections |= Counter(await self._counts.read_connections())
+            await self._elections.recall(self._old_written)
             await self._old_traffic.probe(self._old_services, await self._find_affected_servers())
             reader = ServiceReader(self._old_traffic, self._old_traffic.clients)
             self._before = await self._read_node(reader, self._old_traffic, age=0.0)
@@ -126,60 +142,99 @@ class NodeTrial:
     async def watch(self, seconds: float) -> TrialResult:
         loop = asyncio.get_running_loop()
         began = loop.time()
-        traffic = Traffic(self._balancer.writer.dataplane.name)
+        traffic = Traffic(self._balancer.writer.dataplane.name, self._old_traffic.answering)
         reader = ServiceReader(traffic, self._old_traffic.clients)
         probed: set[Member] = set()
         probing: list[asyncio.Task[None]] = []
-        is_first_look = True
+        readers: list[asyncio.Task[None]] = []
         try:
             while True:
                 look_began = loop.time()
                 probing = [task for task in probing if not task.done()]
-                after = await self._look(reader, traffic, look_began - began, starts_checks=is_first_look)
-                is_first_look = False
+                lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
+                after = await self._look(reader, traffic, look_began - began, starts_checks=not readers)
+                after = self._after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
+                readers = readers or self._start_readers(traffic)
                 judgement = await asyncio.to_thread(judge_change, self._before, after)
                 if judgement.failures:
                     return _result_of(judgement)
+                probed -= self._find_newly_routed(after, probed)
                 if due := self._servers_to_probe(after, probed):
                     probed.update(due)
                     probing.append(start_task(traffic.probe(self._services, due), "the probes of a trial"))
-                is_open = judgement.needs_time or bool(probing)
-                if after.age >= seconds + (MAX_OVERTIME if is_open else 0):
-                    return _result_of(judgement, *self._limits(after, is_open=is_open))
-                await asyncio.sleep(max(POLL_INTERVAL, PAUSE_FACTOR * (loop.time() - look_began)))
+                is_reading = bool(probing) or lacks_readings
+                if after.is_overdue or (after.age >= seconds and not is_reading and not judgement.needs_time):
+                    return _result_of(judgement, *self._limits(after, is_reading=is_reading))
+                pause = PAUSE_FACTOR * (loop.time() - look_began)
+                await asyncio.sleep(min(max(POLL_INTERVAL, pause), MAX_PAUSE))
         finally:
-            await cancel_and_wait(probing)
+            await cancel_and_wait([*probing, *readers])
+
+    def _start_readers(self, traffic: Traffic) -> list[asyncio.Task[None]]:
+        """On a busy node each takes a while, for which no other verdict and no change of a pool may wait."""
+        return [
+            start_task(self._keep_reading_connections(traffic), "the connections of a trial"),
+            start_task(self._keep_reading_counts(), "the counts of a trial"),
+            start_task(self._elections.keep_asking(), "the elections of a trial"),
+        ]
+
+    async def _keep_reading_counts(self) -> None:
+        while True:
+            self._counted = await self._counts.read(self._services, self._changes.lowered_limits)
+            await asyncio.sleep(COUNT_INTERVAL)
+
+    async def _keep_reading_connections(self, traffic: Traffic) -> None:
+        while True:
+            members = await asyncio.to_thread(_servers_to_count, self._after, has_begun=traffic.has_begun)
+            await traffic.count(self._services, members)
+            await traffic.pause()
 
     async def _look(
         self, reader: ServiceReader, traffic: Traffic, age: float, *, starts_checks: bool
     ) -> NodeView:
         async with self._reloader.lock:
-            config = self._reloader.running.config
-            if config is not self._services.config:  # the change itself, or a registered server
-                self._services = await asyncio.to_thread(ConfiguredServices, config)
-                self._changes = await asyncio.to_thread(
-                    compare, self._old_services, self._services, self._old_traffic.clients
-                )
             if starts_checks:
                 written = self._reloader.running.written
                 self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
+                self._elections.choose(self._old_written, written)
+            config = self._reloader.running.config
+            if config is not self._services.config:  # the change itself, or a registered server
+                services = await asyncio.to_thread(ConfiguredServices, config)
+                self._changes = await asyncio.to_thread(
+                    compare, self._old_services, services, self._old_traffic.clients, self._unaffected
+                )
+                self._services = services
+            if starts_checks:
                 await self._read_node(reader, traffic, age)  # notes who is in the pool before any verdict
                 await self._checks.start(self._old_checks)
-            await traffic.count(self._services)
             return await self._read_node(reader, traffic, age)
 
     async def _read_node(self, reader: ServiceReader, traffic: Traffic, age: float) -> NodeView:
         unchecked = self._checks.waiting_services()
-        services = await reader.read(self._services, self._balancer.services, self._changes, unchecked)
+        services = await reader.read(
+            self._services, self._balancer.services, self._changes, unchecked, self._counted
+        )
         return NodeView(
             services=services,
             unaffected=self._unaffected,
             addresses=_best_of_each(self._parts.addresses()),
+            elections=self._elections.views(),
             problems=self._parts.problems(),
             expected_problems=self._services.config.global_defs.expected_problems,
             blind_spot=traffic.blind_spot,
             age=age,
         )
+
+    def _find_newly_routed(self, after: NodeView, probed: Collection[Member]) -> set[Member]:
+        """Return the servers to probe again, because this node has begun to serve their address. Until then,
+        the answers to its local addresses may rightly go to another node."""
+        for address, held in after.addresses.items():
+            if held.state is not AddressState.SERVING:
+                self._unserved_at[address] = after.age
+        routed = {address for address, age in self._unserved_at.items() if after.age >= age + ROUTING_TIME}
+        for address in routed:
+            del self._unserved_at[address]
+        return {(key, server) for key, server in probed if key.endpoint and key.endpoint.address in routed}
 
     def _servers_to_probe(self, after: NodeView, probed: Collection[Member]) -> list[Member]:
         """Probe each server once, when it may get clients: one that waits for its check need not be ready."""
@@ -191,11 +246,11 @@ class NodeTrial:
             if (key, endpoint) not in probed and after.services[key].servers[endpoint].was_in_pool
         ]
 
-    def _limits(self, after: NodeView, *, is_open: bool) -> list[str]:
+    def _limits(self, after: NodeView, *, is_reading: bool) -> list[str]:
         """Return what the trial has left out for lack of time."""
         lines = []
-        if is_open:
-            lines.append(f"some new health checks have no verdict after {after.age:.0f} s")
+        if is_reading:
+            lines.append(f"the probes or the reading of connections have not ended after {after.age:.0f} s")
         if self._old_traffic.is_visible and len(self._changes.affected) > MAX_PROBED:
             lines.append(f"only {MAX_PROBED} of {len(self._changes.affected)} real servers were probed")
         return lines
@@ -205,6 +260,17 @@ class NodeTrial:
         await self._reloader.go_back(self._previous, self._generation, failure)
         self._parts.forget_withdrawals(self._began_at)
         await self._checks.start(settings)  # a server that a wrong check has taken down returns at once
+
+
+def _servers_to_count(view: NodeView, *, has_begun: bool) -> set[Member]:
+    """One completed handshake proves a server, so a busy service is soon read no more."""
+    return {
+        (key, endpoint)
+        for key, service in view.services.items()
+        if key not in view.unaffected
+        for endpoint, server in service.servers.items()
+        if not has_begun or (server.was_in_pool and not server.is_idle_backup and not server.completed)
+    }
 
 
 def _best_of_each(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddress]:

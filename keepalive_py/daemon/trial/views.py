@@ -12,7 +12,7 @@ from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 
-__all__ = ["NodeView", "ServerPath", "ServerView", "ServiceView"]
+__all__ = ["Counts", "Election", "NodeView", "ServerPath", "ServerView", "ServiceView"]
 
 
 class ServerPath(NamedTuple):
@@ -24,6 +24,35 @@ class ServerPath(NamedTuple):
     local_addresses: frozenset[Address] = frozenset()
 
 
+class Counts(NamedTuple):
+    """The counters of one service."""
+
+    seconds: float = 0.0  # in which they were counted
+    admitted: int = 0  # new connections
+    packets_in: int = 0
+    packets_out: int = 0
+    dropped: int = 0  # attempts to connect, by a limit that the edit has lowered
+    is_full: bool = False  # the edit has lowered a `uthreshold`, and each server is at its own
+
+    def since(self, first: Counts) -> Counts:
+        return self._replace(
+            seconds=self.seconds - first.seconds,
+            admitted=max(0, self.admitted - first.admitted),
+            packets_in=max(0, self.packets_in - first.packets_in),
+            packets_out=max(0, self.packets_out - first.packets_out),
+            dropped=self.dropped - first.dropped,
+        )
+
+
+class Election(NamedTuple):
+    """The state of one address whose VRRP instance the edit has changed."""
+
+    instance: str
+    is_open: bool = False  # a second master may still appear
+    is_asked: bool = True  # the hosts on its link were asked who has it
+    rivals: tuple[str, ...] = ()  # the MAC addresses of those that have it beside this node
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerView:
     """One real server of one service."""
@@ -32,11 +61,13 @@ class ServerView:
     source: str = ""  # the pool that has listed it, in DNS or etcd
     checks: tuple[CheckConfig, ...] = ()
     check_failure: str = ""  # why a health check has it down
+    awaits_check: bool = False  # with `alpha`, it is down until its first check
     is_in_pool: bool = True  # it may get new connections
     was_in_pool: bool = True  # at some moment since the change
     is_idle_backup: bool = False  # it gets no clients while the primary servers work
     is_listed: bool = True  # False if its pool has dropped it, although it may still stand in
     is_ejected: bool = False  # by `observe_clients`
+    connections: int = 0  # before the change
     completed: int = 0  # handshakes of clients; after the change, only those that began since
     stuck: int = 0  # handshakes that did not complete in time
     is_probe_answered: bool = False
@@ -48,15 +79,24 @@ class ServiceView:
     """One service: an address with protocol and port, or a firewall mark."""
 
     servers: Mapping[Endpoint, ServerView]
+    name: str = ""
     is_changed: bool = False  # the new file has other settings for it, or adds it
     is_up: bool = True  # it has its quorum, and a real server gets connections
+    was_down: bool = False  # at some moment since the change
     is_emptied: bool = False  # the file gives no server a weight
     is_suspended: bool = False  # by `ha_suspend`
     is_checked: bool = True  # its new health checks have a verdict
-    has_connections: bool = False
+    is_about_to_fail: bool = False  # it is up only because failing checks have retries left
+    counts: Counts = Counts()  # since the change
+    lowered_limits: Collection[str] = ()  # their keywords
+    untestable: Collection[str] = ()  # changed keywords whose effect no handshake shows
     clients: frozenset[Address] = frozenset()  # that were served shortly before the change
     barred: Mapping[Address, str] = field(default_factory=dict)  # those of them that an access list denies
     has_new_access_list: bool = False
+
+    @property
+    def connections(self) -> int:
+        return sum(server.connections for server in self.servers.values())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +106,9 @@ class NodeView:
     services: Mapping[ServiceKey, ServiceView] = field(default_factory=dict)
     unaffected: Collection[ServiceKey] = ()  # by the edit
     addresses: Mapping[Address, HeldAddress] = field(default_factory=dict)
+    elections: Mapping[Address, Election] = field(default_factory=dict)
     problems: Sequence[Problem] = ()
     expected_problems: Sequence[Sequence[str]] = ()  # the lines of `expected_problem`
     blind_spot: str = ""  # why handshakes and probes are unknown
     age: float = 0.0
+    is_overdue: bool = False  # the trial waits no longer for open verdicts

@@ -107,6 +107,20 @@ def test_the_services_that_an_edit_cannot_affect(edited, ports):
     assert {key.endpoint.port for key in find_unaffected(before, after)} == ports
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "lowered"),
+    [
+        (service(), service("max_connections 9"), ["max_connections"]),
+        (service("max_connection_rate 10"), service("max_connection_rate 1"), ["max_connection_rate"]),
+        (service("max_connections 9"), service("max_connections 90"), []),
+        (service("max_connections 9"), service(), []),
+        (service(each="uthreshold 90"), service(each="uthreshold 9"), ["uthreshold"]),
+    ],
+)
+def test_only_a_lower_limit_is_judged(before, after, lowered):
+    assert list(compare(services_of(before), services_of(after), {}).lowered_limits.values()) == [lowered]
+
+
 def test_only_the_clients_that_a_list_newly_denies_are_barred():
     def with_list(*denied):
         text = "deny_address_group bad {\n" + "".join(f"{client}\n" for client in denied) + "}\n"
@@ -137,7 +151,7 @@ class Reading:
         self.reader = ServiceReader(self.traffic, {self.key: CLIENTS})
 
     async def view(self, changes=None, unchecked=()):
-        return (await self.reader.read(self.services, [self.state], changes or Changes(), unchecked))[
+        return (await self.reader.read(self.services, [self.state], changes or Changes(), unchecked, {}))[
             self.key
         ]
 
@@ -150,10 +164,12 @@ async def test_a_quiet_service_has_the_default_view():
 
 async def test_the_view_has_changes_traffic_and_pending_checks():
     reading = Reading(service())
-    reading.traffic.connected.add(reading.key)
+    reading.traffic.connections.update(reading.services.members([reading.key]))
     reading.state.suspended = True
     view = await reading.view(Changes([reading.key], [reading.key]), [reading.state])
-    assert (view.is_changed, view.has_new_access_list, view.has_connections, view.is_suspended) == (True,) * 4
+    assert (view.is_changed, view.has_new_access_list, view.connections == 2, view.is_suspended) == (
+        True,
+    ) * 4
     assert not view.is_checked
 
 
@@ -168,6 +184,18 @@ async def test_a_service_is_up_if_a_server_gets_connections(weights, closed, is_
     view = await reading.view()
     assert (view.is_up, view.is_emptied) == (is_up, False)
     assert (await Reading(service(each="weight 0")).view()).is_emptied
+
+
+@pytest.mark.parametrize(
+    ("quorum", "retried", "fails"), [(1, 1, False), (1, 2, True), (2, 1, True), (2, 0, False)]
+)
+async def test_a_quorum_can_rest_on_retries(quorum, retried, fails):
+    reading = Reading(service(f"quorum {quorum}", each="TCP_CHECK {\nretry 9\n}"))
+    for server in reading.state.servers[:retried]:
+        server.checkers[0].take(PASSED)
+        server.checkers[0].last = Failed(Reason.REFUSED)
+        server.checkers[0].take(Failed(Reason.REFUSED))
+    assert (await reading.view(unchecked=[reading.state])).is_about_to_fail == fails
 
 
 async def test_a_server_that_has_left_the_pool_is_remembered_with_its_reason():
@@ -202,7 +230,9 @@ class Node:
         self.options = None
         self.go_back = AsyncMock()
         self.engine = SimpleNamespace(clock=lambda: clock.elapsed)
-        self.writer = SimpleNamespace(dataplane=SimpleNamespace(name="ipvs"))
+        self.writer = SimpleNamespace(
+            dataplane=SimpleNamespace(name="ipvs", counters=AsyncMock(return_value={}))
+        )
         self.checks = Mock(start=AsyncMock(), waiting_services=self._waiting_services)
         self.checks_end_at = 0.0
         self.addresses = []
@@ -237,6 +267,7 @@ class Node:
             addresses=lambda: self.addresses,
             problems=lambda: self.problems,
             handshakes=Handshakes,
+            describe_limits=lambda _: {},
             forget_withdrawals=self.withdrawals.append,
         )
         self.trial = NodeTrial(parts)
@@ -253,8 +284,8 @@ class Node:
 
 @pytest.fixture
 async def node(virtual_clock, monkeypatch):
-    async def at_once(work, *arguments):
-        return work(*arguments)
+    async def at_once(work, *arguments, **options):
+        return work(*arguments, **options)
 
     async def at_no_cost(_namespace, work):
         return work(), 0.0
@@ -264,7 +295,7 @@ async def node(virtual_clock, monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", at_once)
     monkeypatch.setattr(disk, "run_reader", at_once)
     monkeypatch.setattr(traffic, "timed_in_thread", at_no_cost)
-    monkeypatch.setattr(traffic, "read_sample", lambda *_, **__: [])
+    monkeypatch.setattr(traffic.ConnectionReader, "read", lambda *_: (row for row in ()))
     monkeypatch.setattr(traffic, "probe_servers", node.probe_servers)
     return node
 
@@ -287,7 +318,7 @@ async def test_a_trial_lasts_its_time_and_up_to_a_minute_more_for_new_checks(
 ):
     await node.begin()
     node.checks_end_at = checks_take
-    unverified = ("some new health checks have no verdict after 62 s",) * remarks
+    unverified = (f"{WEB}: has new health checks that have not ended (no verdict after 62 s)",) * remarks
     assert await node.watch(1.5) == (TrialResult(unverified=unverified), about(lasts))
     assert node.checks.start.await_count == 2  # at the beginning, and at the first look
 
@@ -297,7 +328,7 @@ async def test_the_servers_in_the_pool_are_probed_once_before_and_once_after_the
     node.services[0].servers[3].change(failed=1)
     result, _ = await node.watch(0)
     assert (node.probed, result.failure) == ([[1, 2], [1, 2, 3]], "")
-    assert "its servers answer probes" in result.unverified[0]
+    assert "its servers answer probes" in result.unverified[-1]
 
 
 @pytest.mark.parametrize(
@@ -315,6 +346,14 @@ async def test_a_trial_says_that_it_has_not_probed_all_servers(
         probed,
         ("only 1 of 2 real servers were probed",) * remarks,
     )
+
+
+async def test_servers_are_probed_again_when_the_node_has_begun_to_announce_their_address(node):
+    node.addresses = [HeldAddress(VIP, AddressState.UNFIT)]
+    await node.begin(service(method="DR"))
+    asyncio.get_running_loop().call_later(1, node.addresses.append, HeldAddress(VIP, AddressState.SERVING))
+    await node.watch(10)
+    assert node.probed == [[1, 2]] * 3
 
 
 async def test_a_stalled_disk_leaves_out_only_the_earlier_probes(node, monkeypatch):

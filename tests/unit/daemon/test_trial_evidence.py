@@ -7,9 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 from daemon_rig import virtual_server
+from strategies import loaded
 
 from keepalive_py.config.model import Config
-from keepalive_py.daemon.trial import traffic
+from keepalive_py.daemon.trial import connections, elections, traffic
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.diagnosis.handshakes import Handshakes
@@ -21,6 +22,7 @@ WEB, DNS = ("web", "server"), ("dns", "server")
 SERVICES = SimpleNamespace(
     config=Config(),
     blocks=["web", "dns"],
+    members=lambda _: {WEB, DNS},
     member_of=lambda session: {80: WEB, 53: DNS}.get(session.virtual_port),
 )
 
@@ -34,12 +36,14 @@ def session(state, client_port=1, port=80):
 def kernel(monkeypatch):
     kernel = SimpleNamespace(sessions=[], error=None, now=0.0)
 
-    def read_sample(_dataplane, protocols):
+    def read(_reader, services, wanted):
         if kernel.error:
             raise kernel.error
-        return [session for session in kernel.sessions if session.protocol in protocols]
+        for session in kernel.sessions:
+            if services.member_of(session) in wanted:
+                yield services.member_of(session), session
 
-    monkeypatch.setattr(traffic, "read_sample", read_sample)
+    monkeypatch.setattr(traffic.ConnectionReader, "read", read)
     monkeypatch.setattr(traffic, "time", SimpleNamespace(monotonic=lambda: kernel.now))
     return kernel
 
@@ -49,23 +53,76 @@ async def test_the_past_comes_from_the_kernel_and_the_diagnosis(kernel):
     before = Traffic("ipvs")
     await before.recall(SERVICES, Handshakes([session("ESTABLISHED")], [session("SYN_RECV")] * 2))
     assert (before.completed, before.stuck) == ({WEB: 1, DNS: 1}, {WEB: 2})
-    assert (before.connected, before.clients) == ({"dns"}, {"web": {CLIENT}, "dns": {CLIENT}})
+    assert (before.connections, before.clients) == ({DNS: 1}, {"web": {CLIENT}, "dns": {CLIENT}})
     assert before.blind_spot == ""
 
 
 async def test_only_handshakes_after_the_first_sample_count_even_across_a_failed_one(kernel):
     after = Traffic("ipvs")
     kernel.sessions = [session("ESTABLISHED", 1)]
-    await after.count(SERVICES)
+    await after.count(SERVICES, {WEB, DNS})
     kernel.error = OSError("no descriptors")
-    await after.count(SERVICES)
+    await after.count(SERVICES, {WEB, DNS})
     kernel.error = None
     kernel.sessions += [session("ESTABLISHED", 2), session("ESTABLISHED", 3), session("SYN_RECV", 4)]
     for _ in range(3):
         kernel.now += 1
-        await after.count(SERVICES)
+        await after.count(SERVICES, {WEB, DNS})
     assert (after.completed, after.stuck) == ({WEB: 2}, {WEB: 1})
     assert after.blind_spot == "cannot read the connections: no descriptors"
+
+
+@pytest.mark.parametrize(("seconds", "found"), [(math.inf, [1, 1]), (-1, [0, 0])])
+def test_a_quiet_service_is_found_behind_a_crowd_or_the_reading_is_partial(
+    tmp_path, monkeypatch, seconds, found
+):
+    lines = [f"TCP 0A000001 0400 C0000201 {port:04X} 0A000002 0050 ESTABLISHED 9\n" for port in (22, 80)]
+    (tmp_path / "ip_vs_conn").write_text(lines[0] * 5000 + lines[1])
+    monkeypatch.setattr(connections, "thread_net", lambda: tmp_path)
+    monkeypatch.setattr(connections, "MAX_READING_TIME", seconds)
+    reader = connections.ConnectionReader("ipvs")
+    assert [len(list(reader.read(SERVICES, {WEB}))) for _ in found] == found
+    assert reader.is_partial == (not any(found))
+
+
+@pytest.mark.parametrize(
+    ("before", "rounds", "rivals"),
+    [
+        ("peer", ["peer,this node"] * 3, ("peer",)),
+        ("peer", ["this node"] * 3, ()),  # the master has died
+        ("peer", ["peer,this node", "peer,this node", "this node"], ()),  # a handover
+        ("peer,server", ["server,this node"] * 3, ()),  # a server answered before, too
+    ],
+)
+async def test_a_rival_is_one_more_owner_that_stays(monkeypatch, before, rounds, rivals):
+    text = "vrrp_instance web {{\ninterface eth0\nvirtual_router_id {}\nvirtual_ipaddress {{\n{}\n}}\n}}\n"
+    old, new = (loaded(text.format(number, CLIENT)).config for number in (17, 71))
+    answers = [{CLIENT: set(owners.split(","))} for owners in (before, before, *rounds)]
+    monkeypatch.setattr(elections, "find_owners", Mock(side_effect=answers))
+    watch = elections.Elections()
+    await watch.recall(old)
+    watch.choose(old, old)
+    assert watch.views() == {}
+    watch.choose(old, new)
+    seen = []
+    for age in (5, 6, 7, 8):
+        await watch.ask(age)
+        seen.append(watch.views()[CLIENT])
+    assert (seen[0].is_open, seen[-1].is_open, seen[-1].rivals) == (True, False, rivals)
+
+
+@pytest.mark.parametrize(("earlier", "stuck"), [("ANSWERED", 1), ("UNANSWERED", 0)])
+async def test_a_flow_of_udp_is_stuck_only_if_its_service_used_to_answer(kernel, earlier, stuck):
+    kernel.sessions = [session(earlier, number, port=53) for number in range(1, 11)]
+    before = Traffic("nftables")
+    await before.recall(SERVICES, Handshakes())
+    after = Traffic("nftables", before.answering)
+    await after.count(SERVICES, {DNS})
+    kernel.sessions.append(session("UNANSWERED", 99, port=53))
+    for _ in range(2):
+        kernel.now += 1
+        await after.count(SERVICES, {DNS})
+    assert (after.completed[DNS], after.stuck[DNS]) == (0, stuck)
 
 
 async def test_the_clients_of_dpvs_are_unknown(kernel):

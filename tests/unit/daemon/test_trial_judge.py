@@ -6,7 +6,7 @@ import pytest
 
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.trial.judge import judge_change
-from keepalive_py.daemon.trial.views import NodeView, ServerPath, ServerView, ServiceView
+from keepalive_py.daemon.trial.views import Counts, Election, NodeView, ServerPath, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, HeldAddress
@@ -69,6 +69,7 @@ def notes(before, after):
 
 
 GOOD = service(WORKS, WORKS)
+BUSY = service(replace(WORKS, connections=4), WORKS)
 LOST = service(DOWN, DOWN, is_up=False)
 
 
@@ -182,10 +183,15 @@ def test_an_access_list_may_deny_half_of_the_clients(denied, fails):
 
 
 def test_a_service_with_clients_does_not_move():
-    busy = replace(GOOD, has_connections=True)
+    busy = BUSY
     assert failures(node(busy), node(more={TLS: GOOD})) == ["service_moved"]
     assert failures(node(GOOD), node(more={TLS: GOOD})) == []
-    assert failures(node(busy), node(more={TLS: service(WORKS)})) == []
+    assert failures(node(busy), node(more={ELSEWHERE: service(WORKS, WORKS, WORKS)})) == ["service_moved"]
+    other = service(on_port(443, WORKS))
+    assert failures(node(busy), node(more={TLS: other})) == ["service_moved"]  # the port of DR has followed
+    assert failures(node(busy), node(more={ELSEWHERE: other})) == []
+    named = node(replace(busy, name="shop"))
+    assert failures(named, node(more={ELSEWHERE: replace(other, name="shop")})) == ["service_moved"]
     assert failures(node(busy), node(GOOD, more={TLS: GOOD})) == []
     assert failures(node(busy, more={TLS: GOOD}), node(more={TLS: GOOD})) == []
 
@@ -369,3 +375,118 @@ def test_a_new_backup_server_may_be_off_while_it_gets_no_clients():
     before = node(service(WORKS))
     assert failures(before, node(service(WORKS, SILENT))) == ["handshakes_fail"]
     assert "new backup server" in notes(before, node(service(WORKS, replace(SILENT, is_idle_backup=True))))
+
+
+def test_an_idle_backup_server_neither_fails_a_change_nor_excuses_it():
+    backup = replace(ANSWERS, is_idle_backup=True)
+    before = node(service(WORKS, backup))
+    broken = on_port(81, replace(SILENT, is_idle_backup=True))
+    assert "changed backup server" in notes(before, node(service(WORKS, broken)))
+    assert failures(before, node(service(nat(STUCK), nat(backup)))) == ["handshakes_fail"]
+
+
+def test_a_service_with_clients_may_be_removed_but_not_emptied():
+    before = node(replace(BUSY, name="shop", clients=frozenset(CLIENTS[:2])))
+    removal = f"{WEB} (shop): is removed while it has clients (connections: 4, known clients: 2)"
+    assert notes(before, node()) == removal
+    assert failures(before, node(replace(LOST, is_emptied=True))) == ["service_emptied"]
+
+
+def test_a_failure_names_each_service_and_keeps_its_places():
+    before = node(replace(GOOD, name="shop"), more={TLS: replace(GOOD, name="api")})
+    (problem,) = judge_change(before, node(LOST, more={TLS: LOST})).failures
+    assert (problem.where, problem.all_places) == (f"{WEB} (shop), {TLS} (api)", {str(WEB), str(TLS)})
+
+
+def test_what_handshakes_cannot_show_is_named():
+    after = service(on_port(81, WORKS), WORKS, is_changed=True, was_down=True, untestable=["est_timeout"])
+    removed, added, gap, keyword = notes(node(BUSY), node(after)).splitlines()
+    assert removed.startswith(f"10.0.0.1:80 of {WEB}: is removed")
+    assert added.startswith(f"10.0.0.1:81 of {WEB}: is new")
+    assert "had no quorum" in gap
+    assert "`est_timeout`" in keyword
+
+
+@pytest.mark.parametrize(
+    ("counts", "age", "verdict"),
+    [
+        (Counts(admitted=9, dropped=10), 2, "fails"),
+        (Counts(admitted=9, dropped=10), 1, "open"),
+        (Counts(admitted=10, dropped=10), 2, "named"),
+        (Counts(dropped=4), 2, "named"),
+        (Counts(), 2, "named"),
+        (Counts(admitted=9, is_full=True), 2, "fails"),
+        (Counts(admitted=9), 2, "passes"),
+    ],
+)
+def test_a_lower_limit_may_drop_half_of_the_attempts(counts, age, verdict):
+    after = node(replace(GOOD, counts=counts._replace(seconds=age), lowered_limits=["max_connections"]))
+    judgement = judge_change(node(GOOD), after)
+    assert failures(node(GOOD), after) == ["clients_dropped"] * (verdict == "fails")
+    assert judgement.needs_time == (verdict == "open")
+    assert bool(judgement.unverified) == (verdict in ("named", "open"))
+
+
+def test_the_clients_of_udp_are_seen_by_their_counts():
+    key = ServiceKey(Family.INET, Protocol.UDP, Endpoint(VIP, 53))
+
+    def said(**counts):
+        after = service(IDLE, is_changed=True, counts=Counts(**counts))
+        return notes(node(more={key: service(IDLE)}), node(more={key: after}))
+
+    assert said(admitted=1, packets_out=1) == ""
+    assert "none was seen to get an answer" in said(admitted=1)
+    assert "from before the change" in said(packets_in=1)
+    assert "no client was seen" in said()
+
+
+@pytest.mark.parametrize(
+    ("election", "age", "kinds", "needs_time"),
+    [
+        (Election("web"), 10, [], False),  # the master has died
+        (Election("web", is_open=True), 10, [], True),
+        (Election("web", rivals=("02:00:00:00:00:01",)), 10, ["vrrp_second_master"], False),
+        (Election("web", is_asked=False), 10, [], True),
+        (Election("web", is_asked=False), 25, [], False),
+    ],
+)
+def test_a_backup_may_become_the_only_master(election, age, kinds, needs_time):
+    before = node(GOOD, held=BACKUP)
+    after = node(GOOD, held=MASTER, elections={VIP: election}, age=age)
+    assert (failures(before, after), judge_change(before, after).needs_time) == (kinds, needs_time)
+
+
+AWAITED = replace(DOWN, check_failure="", awaits_check=True)
+
+
+@pytest.mark.parametrize(
+    ("server", "age", "fails"), [(AWAITED, 9, False), (AWAITED, 10, True), (DOWN, 0, True)]
+)
+def test_a_pool_under_alpha_gets_time_for_its_first_checks(server, age, fails):
+    after = node(service(server, is_up=False, is_checked=False), held=WITHDRAWN, age=age)
+    assert failures(node(BUSY, held=ANNOUNCED), after) == ["quorum_lost", "address_lost"] * fails
+
+
+UNLISTED = service(is_up=False, is_emptied=True, is_checked=False)
+
+
+@pytest.mark.parametrize(
+    ("services", "is_undecided", "fails"),
+    [
+        ({TLS: UNLISTED}, True, True),
+        ({TLS: UNLISTED}, False, False),
+        ({WEB: replace(GOOD, is_checked=False)}, True, False),
+        ({WEB: replace(GOOD, is_checked=False, is_about_to_fail=True)}, False, True),
+        ({WEB: service(STANDS_IN, AWAITED)}, False, True),
+    ],
+)
+def test_an_open_verdict_fails_in_the_end_if_it_heads_for_an_outage(services, is_undecided, fails):
+    before = node(GOOD, held=ANNOUNCED)
+    after = node(GOOD, more=services, held=replace(ANNOUNCED, is_undecided=is_undecided))
+    assert (failures(before, after), judge_change(before, after).needs_time) == ([], True)
+    assert failures(before, replace(after, is_overdue=True)) == ["verdict_open"] * fails
+
+
+def test_a_critical_problem_of_an_unaffected_service_is_only_named():
+    after = node(GOOD, problems=[critical(f"10.0.0.1:80 of {WEB}")], unaffected={WEB})
+    assert "the edit does not concern it" in notes(node(GOOD), after)

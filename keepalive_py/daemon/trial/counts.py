@@ -1,0 +1,95 @@
+"""What the dataplane and the limits have counted for each service since a change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+from keepalive_py.config.model import VirtualServer
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.trial.services import ConfiguredServices
+from keepalive_py.daemon.trial.views import Counts
+from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.dataplane.limits.thresholds import is_full
+from keepalive_py.diagnosis.server_probes import Member
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.plan.desired import slots
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.switch_interval import TimeSlice
+
+__all__ = ["DescribeLimits", "ServiceCounts"]
+
+DescribeLimits = Callable[[VirtualServer], Mapping[str, Any]]
+
+
+class ServiceCounts:
+    """These counts are exact for any size of the table. The addresses of a group share them, as they share
+    their limits."""
+
+    def __init__(self, balancer: LoadBalancer, describe_limits: DescribeLimits) -> None:
+        self._balancer = balancer
+        self._describe_limits = describe_limits
+        self._first: dict[ServiceKey, Counts] = {}
+
+    async def read_connections(self) -> dict[Member, int]:
+        """Return the connections that each server has now."""
+        return {
+            (key, endpoint): server.active_connections + server.inactive_connections
+            for key, service in (await self._read_counters(servers=True)).items()
+            for endpoint, server in service.destinations.items()
+            if service.knows_open_connections
+        }
+
+    async def read(
+        self, services: ConfiguredServices, lowered_limits: Mapping[ServiceKey, Collection[str]]
+    ) -> dict[ServiceKey, Counts]:
+        """Return the counts since the first call. `lowered_limits` has keywords for each service to read."""
+        if not lowered_limits:
+            return {}
+        needs_servers = any("uthreshold" in keywords for keywords in lowered_limits.values())
+        counters = await self._read_counters(servers=needs_servers)
+        by_block: dict[int, Counts] = {}
+        result = {}
+        time_slice = TimeSlice()
+        for key, keywords in lowered_limits.items() if counters else ():
+            block = services.limiting_block(key)
+            if block not in by_block:
+                by_block[block] = self._totals(services, block, keywords, counters)
+            result[key] = by_block[block].since(self._first.setdefault(key, by_block[block]))
+            await time_slice.checkpoint()
+        return result
+
+    def _totals(
+        self,
+        services: ConfiguredServices,
+        block: int,
+        keywords: Collection[str],
+        counters: Mapping[ServiceKey, ServiceCounters],
+    ) -> Counts:
+        vs = services.config.virtual_servers[block]
+        keys = (slot.service.key for slot in slots(vs, services.config, self._balancer.desired.fwmarks))
+        own = {key: counters[key] for key in keys if key in counters}
+        limits = self._describe_limits(vs)
+        return Counts(
+            seconds=self._balancer.engine.clock(),
+            admitted=sum(counted.service.connections for counted in own.values()),
+            packets_in=sum(counted.service.packets_in for counted in own.values()),
+            packets_out=sum(counted.service.packets_out for counted in own.values()),
+            dropped=sum(limits[keyword]["dropped_packets"] for keyword in keywords if keyword in limits),
+            is_full="uthreshold" in keywords and any(self._is_full(key, own[key]) for key in own),
+        )
+
+    def _is_full(self, key: ServiceKey, counters: ServiceCounters) -> bool:
+        entry = self._balancer.writer.mirror.present.get(key)
+        pool = [server for server in entry.destinations.values() if server.weight] if entry else []
+        counts = counters.destinations
+        return bool(pool) and all(
+            server.endpoint in counts and is_full(server, counts[server.endpoint], was_full=False)
+            for server in pool
+        )
+
+    async def _read_counters(self, *, servers: bool) -> dict[ServiceKey, ServiceCounters]:
+        try:
+            return await self._balancer.writer.dataplane.counters(servers=servers)
+        except (KeepaliveError, OSError):
+            return {}  # the judge waits for the counts of a limit, and then names it as not verified

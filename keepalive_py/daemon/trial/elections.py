@@ -1,0 +1,119 @@
+"""Watch the elections of VRRP that an edit can disturb.
+
+Two masters with different router ids or peers do not hear each other. But both answer ARP or neighbour
+discovery for their address, whichever program they run, and a master that has died does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Collection
+from typing import Final
+
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.trial.views import Election
+from keepalive_py.diagnosis.prober import Prober, WhoHas
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.host_network import Host
+from keepalive_py.net import Address
+
+__all__ = ["Elections"]
+
+ASK_INTERVAL: Final = 0.5  # s
+MIN_ROUNDS: Final = 3  # in a row with a second owner; during a handover there is one for a moment
+MAX_ASKED: Final = 8  # addresses of an instance
+START_TIME: Final = 2.0  # s until a changed instance runs
+THIS_NODE: Final = "this node"
+
+
+class Elections:
+    """Compares the owners of the addresses with those before the change."""
+
+    def __init__(self) -> None:
+        self._before: dict[Address, set[str]] = {}
+        self._owners: dict[Address, set[str]] = {}
+        self._instances: dict[Address, str] = {}  # the watched addresses
+        self._split_rounds = Counter[Address]()
+        self._decided_at = 0.0  # the age of the trial at which each backup would have taken over
+        self._asked_at = 0.0
+
+    async def recall(self, config: Config) -> None:
+        if addresses := _instances_by_address(config):
+            self._before = await asyncio.to_thread(find_owners, addresses)
+
+    def choose(self, old: Config, new: Config) -> None:
+        has_same_defaults = old.global_defs == new.global_defs
+        for address, name in _instances_by_address(new).items():
+            if not has_same_defaults or old.vrrp_instances.get(name) != new.vrrp_instances[name]:
+                self._instances[address] = name
+                self._decided_at = max(self._decided_at, _takeover_time(old, name), _takeover_time(new, name))
+
+    async def keep_asking(self) -> None:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        while self._instances:
+            await self.ask(loop.time() - began)
+            await asyncio.sleep(ASK_INTERVAL)
+
+    async def ask(self, age: float) -> None:
+        self._owners = await asyncio.to_thread(find_owners, self._instances)
+        self._asked_at = age
+        split = filter(self._has_new_owner, self._owners)
+        self._split_rounds = Counter({address: self._split_rounds[address] + 1 for address in split})
+
+    def views(self) -> dict[Address, Election]:
+        return {address: self._election(address) for address in self._instances}
+
+    def _has_new_owner(self, address: Address) -> bool:
+        owners = self._owners[address]
+        return THIS_NODE in owners and len(owners) > max(1, len(self._before.get(address, ())))
+
+    def _election(self, address: Address) -> Election:
+        rounds = self._split_rounds[address]
+        rivals = self._owners[address] - {THIS_NODE} if rounds >= MIN_ROUNDS else ()
+        return Election(
+            instance=self._instances[address],
+            is_open=self._asked_at < self._decided_at or 0 < rounds < MIN_ROUNDS,
+            is_asked=address in self._owners,
+            rivals=tuple(sorted(rivals)),
+        )
+
+
+def find_owners(addresses: Collection[Address]) -> dict[Address, set[str]]:
+    """Return the hosts that have each address. One that cannot be asked for is left out. Blocks."""
+    try:
+        with contextlib.closing(Host()) as host, contextlib.closing(Prober()) as prober:
+            questions = []
+            for address in addresses:
+                if subnet := host.subnet_of(address, without_itself=True):
+                    link, source = subnet
+                    questions.append(WhoHas(address, source.ip, link.name))
+            prober.run((), 0, questions)
+            own = {link.mac for link in host.links.values()}
+            owners = {}
+            for address, claims in prober.claims.items():
+                owners[address] = {claim.mac.hex(":") for claim in claims if claim.mac not in own}
+                if host.is_local(address):
+                    owners[address].add(THIS_NODE)
+            return owners
+    except (KeepaliveError, OSError):
+        return {}
+
+
+def _instances_by_address(config: Config) -> dict[Address, str]:
+    return {
+        line.address: name
+        for name, instance in config.vrrp_instances.items()
+        for line in instance.virtual_addresses[:MAX_ASKED]
+        if not (line.address.version == 6 and line.address.is_link_local)
+    }
+
+
+def _takeover_time(config: Config, name: str) -> float:
+    instance = config.vrrp_instances.get(name)
+    if instance is None:
+        return 0.0
+    missed = instance.down_timer_adverts or config.global_defs.vrrp_down_timer_adverts
+    return START_TIME + (missed + 1) * instance.advert_interval
