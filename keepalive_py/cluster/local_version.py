@@ -46,6 +46,7 @@ class LocalVersion:
         self.edit = ""
         self.offered = ""
         self.newest: Version | None = None  # of the cluster; this node may have the only copy of its texts
+        self.is_closed = False  # its membership has ended
         self._state = state
         self._cluster = cluster
         self._unsaved: dict[str, bytes] = {}  # texts that are not on the disk

@@ -136,6 +136,7 @@ class Membership:
 
     async def close(self, *, is_stop: bool) -> None:
         """Leave the cluster. `is_stop`: the node takes no more traffic, until it is started again."""
+        self._rollout.local.is_closed = True
         await cancel_and_wait(self._tasks)
         outage = self._lock.outage
         if is_stop and outage is not None and outage.node != self.node:
@@ -284,7 +285,14 @@ class Membership:
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the `config_file` of this node for all nodes."""
-        return await _answered(self._rollout.publish(request, by))
+        return (await _answered(self._rollout.publisher.publish(request, by))).as_json()
+
+    async def undo(self, reason: str, by: str) -> Mapping[str, Any]:
+        hint = "`keepalive-ctl config rollback` takes one node back without etcd"
+        return (await _answered(self._rollout.publisher.undo(reason, by), hint)).as_json()
+
+    async def preview(self, number: int) -> dict[str, Any]:
+        return await self._configuration.preview_text(self.block.config_file, await self.content(number))
 
     async def forget_node(self, name: str) -> None:
         """Stop missing a node that has left the cluster for good, and release its maintenance lock."""

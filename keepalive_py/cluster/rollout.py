@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any
 
 from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Version
@@ -14,26 +14,24 @@ from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.ledger import Change, Ledger
 from keepalive_py.cluster.local_version import FILE, LocalVersion
 from keepalive_py.cluster.nodes import Nodes
+from keepalive_py.cluster.publisher import CONFIGURATION, VALUE, Publisher, encode_version
 from keepalive_py.cluster.switch import FileSwitch
-from keepalive_py.cluster.trials import Trials
+from keepalive_py.cluster.trials import Stage, Trials
 from keepalive_py.cluster.versions import Versions, digest_of, pack, parse_version
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.reloads import Standing
 from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format
 
 __all__ = ["CONFIGURATION", "FILE", "Rollout"]
 
-CONFIGURATION: Final = "configuration"  # the key of the newest version
-VALUE: Final = Format(CONFIGURATION, 1)
-
 
 class Rollout:
-    """`publish` raises ApiError, EtcdError."""
+    """Takes the versions on this node. `publisher` makes those that operators ask for."""
 
     def __init__(
         self,
@@ -57,9 +55,19 @@ class Rollout:
         self._nodes = nodes
         self._switch = switch
         self._trials = Trials(block, node, switch, self.local)
+        self.publisher = Publisher(
+            block.config_file,
+            node,
+            ledger,
+            self.keys,
+            versions,
+            self._trials,
+            switch,
+            self.local,
+            self._numbers,
+        )
         self._is_history_checked = False
         self._obstacle = ""  # why the last step failed
-        self._publishing = asyncio.Lock()
         self._compared = ("", "")  # the digests of version and configuration for which the next line holds
         self._is_different = False
 
@@ -67,7 +75,12 @@ class Rollout:
         if "" in items or is_complete:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
             self.local.newest, self._is_history_checked = self.newest, False
+            if self.newest is not None and self.newest.is_way_back and self._is_trying_another(self.newest):
+                self._trials.stop()
             self.changed.set()
+
+    def _is_trying_another(self, version: Version) -> bool:
+        return self.local.trial is not None and self.local.trial.version.identity != version.identity
 
     def _progress(self) -> Progress:
         running, failed = self.local.running, self.local.failed
@@ -115,7 +128,7 @@ class Rollout:
         path, failed = self._block.config_file, self.local.failed
         wanted = turns.target(self.newest) if self.newest else None
         if failed is not None and wanted is not None and failed.identity.matches(wanted.identity):
-            what = f"version {failed.number} of the cluster failed on this node, which runs an older one"
+            what = f"version {failed.number} of the cluster failed on this node, which runs another one"
             remedy = (
                 f"remove the cause, then run `keepalive-ctl cluster config put --version {failed.number}`"
             )
@@ -138,8 +151,9 @@ class Rollout:
         while self._block.config_file:
             self.changed.clear()
             try:
-                if not is_resumed or (local.trial is not None and local.failed is not None):
+                if not is_resumed or self._trials.stage is Stage.FAILED:
                     await self._trials.resume()
+                    self.on_running()
                     is_resumed = True
                 if self.newest is not None:
                     await self._step(self.newest)
@@ -170,15 +184,24 @@ class Rollout:
             content = await self._content(wanted)
             if self.newest is not newest:
                 return
-            await self._trials.run(wanted, content)
+            await self._trials.run(wanted, content, self._standing(wanted, newest))
             self.on_running()
             self.changed.set()
         elif step is Step.REPORT and failed is not None:
-            await self._mark(newest, newest.with_failure(self._node, failed.failure))
+            await self._mark(newest, newest.with_failure(self._node, failed.failure, failed.effects))
         elif step is Step.COMPLETE:
             await self._mark(newest, replace(newest, is_complete=True))
         elif step is Step.GO_BACK and wanted is not None:
             await self._go_back(newest, wanted)
+
+    def _standing(self, wanted: Version, newest: Version) -> Standing:
+        """A node that joins tries even an accepted version: nothing has shown that its host can serve."""
+        running = self.local.running
+        if running is None:
+            return Standing.NEW
+        if newest.is_way_back or (newest.failure and running.number > wanted.number):
+            return Standing.WAY_BACK
+        return Standing.ACCEPTED if wanted.is_complete else Standing.NEW
 
     async def _note_completion(self, newest: Version) -> None:
         running, good = self.local.running, turns.last_good(newest)
@@ -195,7 +218,7 @@ class Rollout:
                 known = newest if newest.number == running.number else running
                 self.local.running = replace(known, digest=digest_of(content))
                 await self.local.save(content)
-        good = turns.last_good(replace(newest, is_complete=False))
+        good = turns.before_rollout(newest)
         if good is not None and running is not None and running.identity == good.identity:
             good = replace(running, is_complete=True)  # which has its author, too
         for version in (newest, good):
@@ -216,7 +239,7 @@ class Rollout:
         return content
 
     async def _mark(self, version: Version, marked: Version) -> None:
-        await self._replace(version, Change(_encode(marked), also=self._versions.writes(marked)))
+        await self._replace(version, Change(encode_version(marked), also=self._versions.writes(marked)))
 
     async def _replace(self, version: Version, change: Change) -> None:
         """Write a change unless the newest version has changed meanwhile."""
@@ -232,110 +255,9 @@ class Rollout:
         draft = Version(
             0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)
         )
-        version = replace(turns.following(good, [failed.number, *self._numbers()], draft), previous=0)
+        version = turns.as_way_back(turns.following(good, [failed.number, *self._numbers()], draft))
         writes = self._versions.writes(version, await pack(content))
-        await self._replace(failed, Change(_encode(version), also=writes))
+        await self._replace(failed, Change(encode_version(version), also=writes))
 
     def _numbers(self) -> list[int]:
         return [each.running.number for each in (*self._nodes.progress().values(), self._progress())]
-
-    # ------------------------------------------------------------ requests
-
-    async def publish(self, request: Mapping[str, Any], by: str) -> dict[str, Any]:
-        """Publish the file of this node, or an older version, for all nodes."""
-        if not self._block.config_file:
-            raise bad_request("no-file", "the cluster block names no `config_file`")
-        async with self._publishing:
-            # Before the file is read: a version that arrives meanwhile is not its base.
-            trial = self.local.trial
-            base = trial.version if trial is not None and self._switch.is_in_use else self.local.running
-            content = await self._requested_content(request["version"])
-            is_checked = not request["version"] and not request.get("force")
-            draft = Version(
-                0, by, request["reason"], round(time.time(), 3), self._node, request["at_once"],
-                digest=digest_of(content),
-            )  # fmt: skip
-            if is_checked:
-                self._refuse_replaced_edit(draft, base)
-            if not request["version"]:
-                await self._refuse_invalid_file()
-            packed, version = await pack(content), draft
-
-            def choose(value: str | None) -> Change | None:
-                nonlocal version
-                newest = self.keys.read("", value)
-                if error := self.keys.unreadable.get(""):
-                    hint = "see `keepalive-ctl status`"
-                    raise ApiError(409, "unreadable", f"the newest version is {error}", hint)
-                if newest is not None and _is_repeated(draft, newest):
-                    version = newest
-                    return None
-                if is_checked and newest is not None and not turns.is_based_on(newest, base):
-                    raise _outdated(newest, base)
-                version = turns.following(newest, self._numbers(), draft)
-                return Change(_encode(version), draft.created_at, also=self._versions.writes(version, packed))
-
-            offered_before = self.local.offered
-            self.local.offered = draft.digest
-            await self.local.save(content)
-            try:
-                await self._ledger.change(CONFIGURATION, choose)
-            except (ApiError, EtcdError):  # the file is still an edit, of which the next version keeps a copy
-                self.local.offered = offered_before
-                await self.local.save()
-                raise
-            if self.local.edit:
-                self.local.edit = ""
-                await self.local.save()
-            return version.as_json()
-
-    async def _requested_content(self, number: int | None) -> bytes:
-        if number:
-            content = await self._versions.content(number)
-            if content is None:
-                raise not_found("version", str(number))
-            return content
-        content = await asyncio.to_thread(self._switch.read, self._block.config_file)
-        if content is None:
-            raise unavailable(f"{self._block.config_file}: No such file or directory")
-        return content
-
-    async def _refuse_invalid_file(self) -> None:
-        if refusal := await self._switch.configuration.refusal_of_files():
-            hint = (
-                f"nothing was published, and {self._block.config_file} has your edit: correct it, and repeat"
-            )
-            raise ApiError(409, "reload-refused", f"a reload would be refused: {refusal}", hint)
-
-    def _refuse_replaced_edit(self, draft: Version, base: Version | None) -> None:
-        if self.local.edit and base is not None and base.digest == draft.digest:
-            raise ApiError(
-                409,
-                "changed",
-                f"version {base.number} has replaced an edit of {self._block.config_file}",
-                f"a copy is in {self.local.edit}: make the edit again, or force it",
-            )
-
-
-def _is_repeated(draft: Version, newest: Version) -> bool:
-    """Return whether an earlier attempt has published the same, and the nodes are still taking it."""
-    if (draft.node, draft.created_at) == (newest.node, newest.created_at):
-        return True
-    is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)
-    return is_same and not newest.failure and not newest.is_complete
-
-
-def _outdated(newest: Version, base: Version | None) -> ApiError:
-    wanted = turns.target(newest) or newest
-    has = f"version {base.number}" if base else "no version"
-    return ApiError(
-        409,
-        "changed",
-        f"the file of this node is based on {has}, and the cluster has version {wanted.number}",
-        "compare with `keepalive-ctl cluster config diff`, and edit it when this node has that version; "
-        "or force it",
-    )
-
-
-def _encode(version: Version) -> str:
-    return VALUE.encode(version.as_json())

@@ -1,20 +1,44 @@
-"""Try a version of the shared file on this node. Each step is saved first, so that a crash loses none."""
+"""Take a version of the shared file on this node. Each step is saved first, so that a crash loses none.
+
+The daemon's life cycle tries the text, and goes back if it fails. This module keeps the file and the record
+of the version in step with that:
+
+| stage | what is saved | next |
+|---|---|---|
+| NONE | no trial | SUBMITTED, in the turn of this node |
+| SUBMITTED | the trial | NONE if it passes; FAILED; INTERRUPTED if the daemon ends |
+| INTERRUPTED | the same | the file is restored, then SUBMITTED again; FAILED after the third time |
+| FAILED | the trial and its failure | the file is restored, unless it is the operator's edit; then NONE |
+"""
 
 from __future__ import annotations
 
 import asyncio
+import enum
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
+from keepalive_py.cluster.decisions.turns import decode_effects, encode_effects
 from keepalive_py.cluster.local_version import LocalVersion, Trial
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.versions import Version, digest_of
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing, TrialResult
 from keepalive_py.dataclasses import replace
 from keepalive_py.system import log
 
-__all__ = ["Trials"]
+__all__ = ["Stage", "Trials"]
 
 MAX_ATTEMPTS: Final = 3  # the version may be the reason why the daemon ends
+GOING_BACK: Final = "the cluster goes back to an earlier version"
+
+
+class Stage(enum.Enum):
+    NONE = enum.auto()
+    SUBMITTED = enum.auto()
+    INTERRUPTED = enum.auto()
+    FAILED = enum.auto()
 
 
 class Trials:
@@ -28,20 +52,41 @@ class Trials:
         self._settle_time = block.settle_time
         self._switch = switch
         self._local = local
+        self._copies: list[str] = []  # remarks on what the submitted version has replaced
+
+    @property
+    def stage(self) -> Stage:
+        trial, failed = self._local.trial, self._local.failed
+        if trial is None:
+            return Stage.NONE
+        if failed is not None and failed.identity == trial.version.identity:
+            return Stage.FAILED
+        return Stage.INTERRUPTED if self._switch.reload is None else Stage.SUBMITTED
+
+    @property
+    def base(self) -> Version | None:
+        """The version that an operator edits in the file."""
+        trial = self._local.trial
+        if trial is not None and self.stage is Stage.SUBMITTED and self._switch.is_installed:
+            return trial.version
+        return self._local.running
 
     async def resume(self) -> None:
-        """Undo a trial that did not end. This needs no etcd; the version gets another one in its turn."""
-        local, trial = self._local, self._local.trial
+        """Go on with a trial that did not end. This needs no etcd."""
+        trial = self._local.trial
         if trial is None:
             return
-        is_judged = local.failed is not None and local.failed.identity == trial.version.identity
-        if not is_judged and trial.attempts >= MAX_ATTEMPTS:
-            await self._fail(trial, f"the daemon ended {trial.attempts} times while it tried this version")
-        elif is_judged:
+        if self.stage is Stage.SUBMITTED:  # its text has changed the `cluster` block
+            await self._conclude()
+        elif self.stage is Stage.FAILED:
             await self._end(trial)
-        elif not self._switch.is_in_use:
+        elif trial.attempts >= MAX_ATTEMPTS:
+            failure = f"the daemon ended {trial.attempts} times while it tried this version"
+            await self._record_failure(trial, TrialResult(failure))
+            await self._end(trial)
+        else:
             log.event(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
-            await self._undo(trial)
+            await self._restore_file(trial)
 
     async def drop_unless(self, wanted: Version | None) -> None:
         """Forget an interrupted trial of a version that the cluster does not want any more."""
@@ -49,79 +94,128 @@ class Trials:
         if trial is not None and (wanted is None or not trial.version.identity.matches(wanted.identity)):
             await self._end(trial)
 
-    async def run(self, version: Version, content: bytes) -> None:
-        local, switch, interrupted = self._local, self._switch, self._local.trial
+    def stop(self) -> None:
+        """End the trials of this node, so that the way back waits for none."""
+        self._switch.configuration.stop_trials(GOING_BACK)
+
+    async def run(self, version: Version, content: bytes, standing: Standing = Standing.NEW) -> None:
+        local, interrupted = self._local, self._local.trial
         log.info(f"Cluster: applying version {version.number} of {self._path}")
         version = replace(version, digest=digest_of(content))
-        present = await self._keep_edit(version)
-        remarks = await self._keep_recalled_version(version, present)
-        previous = await local.text(local.running.digest) if local.running else None
-        is_edit = present == content and previous != content and version.node == self._node
-        if previous is None and present != content:
-            previous = present
-        trial = Trial(
-            version,
-            (),
-            "" if previous is None else digest_of(previous),
-            switch.generation(),
-            is_edit=is_edit,
+        trial = Trial(version, (), "", self._switch.generation())
+        if interrupted is not None and interrupted.version.identity == version.identity:
+            trial = replace(trial, before=interrupted.before, attempts=interrupted.attempts + 1)
+        install = partial(self._install, trial, content)
+        request = ReloadRequest(
+            shared=SharedFile(self._path, install, standing, trial.before, self._save_quorum),
+            trial_seconds=self._settle_time if standing is Standing.NEW else None,
+            accepted=decode_effects(version.accepted),
         )
-        if interrupted is not None:  # the present state may be that of the interrupted trial
-            attempts = interrupted.attempts + 1 if interrupted.version.identity == version.identity else 1
-            trial, previous = replace(interrupted, version=version, attempts=attempts), None
-        local.trial, switch.is_in_use = trial, True
+        if standing is Standing.WAY_BACK:
+            self.stop()
+        local.trial = trial
+        self._switch.submit(request)
+        await self._conclude()
+
+    async def _install(self, trial: Trial, content: bytes) -> bool:
+        """Save the way back and any edit, and write the version into the file."""
+        local, version = self._local, trial.version
+        if local.is_closed:
+            return False  # an earlier reload has changed the `cluster` block, and the new membership takes it
+        present = await asyncio.to_thread(self._switch.read, self._path)
+        previous = await self._running_text(present, content)
+        is_edit = present == content and previous != content and version.node == self._node
+        local.trial = replace(
+            trial, previous="" if previous is None else digest_of(previous), is_edit=is_edit
+        )
         await local.save(content, previous)
-        try:
-            had_quorum = await switch.prepare(self._path, content, set(trial.before))
-        except OSError as error:
-            await self._fail(trial, f"{error.filename or self._path}: {error.strerror}")
-            return
-        local.trial = trial = replace(trial, before=tuple(had_quorum))
+        self._copies = await self._keep_recalled_version(version, present)
+        await self._keep_edit(version, present)
+        while not await self._switch.exchange(self._path, present, content):
+            present = await asyncio.to_thread(self._switch.read, self._path)
+            await self._keep_edit(version, present)
+        self._switch.is_installed = True
+        return True
+
+    async def _running_text(self, present: bytes | None, new: bytes) -> bytes | None:
+        """Return the text for the file if the version fails. An operator may have reloaded another text than
+        that of the running version."""
+        if present is not None and await self._switch.configuration.runs_text(self._path, present):
+            return present
+        running = self._local.running
+        text = await self._local.text(running.digest) if running else None
+        return present if text is None and present != new else text
+
+    async def _save_quorum(self, services: Sequence[str]) -> None:
+        if self._local.trial is not None:
+            self._local.trial = replace(self._local.trial, before=tuple(services))
+            await self._local.save()
+
+    async def _conclude(self) -> None:
+        """Wait for the life cycle, and save its verdict."""
+        local, reload = self._local, self._switch.reload
+        assert reload is not None
+        result, trial = await reload.result(), local.trial
+        assert trial is not None
+        if result.failure:
+            await self._record_failure(trial, result)  # first, or the next start would try it again
+            if trial.is_edit:
+                log.event(f"Cluster: the previous configuration runs, and {self._path} keeps the edit")
+            else:
+                log.event(f"Cluster: going back to the previous {self._path}: {result.failure}")
+                await self._restore_file(trial)
+        elif self._switch.is_installed:
+            title = "accepted" if reload.request.trial_seconds is None else "not verified"
+            self.remarks = [*self._copies, *(f"{title}: {line}" for line in result.unverified)]
+            local.running, local.failed = trial.version, None
+        local.trial = None
         await local.save()
-        result = await switch.apply(self._settle_time)
-        if not result.failure:
-            self.remarks = [*remarks, *(f"not verified: {line}" for line in result.unverified)]
-            local.running, local.trial, local.failed = version, None, None
-            await local.save()
-            return
-        await self._record_failure(trial, result.failure)  # first, or an interrupted undo would try it again
-        await switch.revert(result.failure)
-        if trial.is_edit:
-            log.event(f"Cluster: the previous configuration runs, and {self._path} keeps the edit")
-            local.trial = None
-            await local.save()
-        else:
-            log.event(f"Cluster: going back to the previous {self._path}: {result.failure}")
-            await self._end(trial)
 
-    async def _fail(self, trial: Trial, failure: str) -> None:
-        await self._record_failure(trial, failure)
-        log.event(f"Cluster: going back to the previous {self._path}: {failure}")
-        await self._end(trial)
-
-    async def _record_failure(self, trial: Trial, failure: str) -> None:
+    async def _record_failure(self, trial: Trial, result: TrialResult) -> None:
         number = trial.version.number
         log.condition(
             "version_failed",
-            f"Cluster: version {number} stops here: {failure}",
+            f"Cluster: version {number} stops here: {result.failure}",
             kind="rollout_stopped",
             is_error=True,
         )
-        self._local.failed = replace(trial.version, failure=failure)
+        self._local.failed = replace(
+            trial.version, failure=result.failure, effects=encode_effects(result.effects)
+        )
         await self._local.save()
 
     async def _end(self, trial: Trial) -> None:
-        await self._undo(trial)
+        await self._restore_file(trial)
         self._local.trial = None
         await self._local.save()
 
-    async def _undo(self, trial: Trial) -> None:
+    async def _restore_file(self, trial: Trial) -> None:
         previous = await self._local.text(trial.previous)
+        configuration = self._switch.configuration
         if previous is not None:
-            present = await self._keep_edit(trial.version)
-            if trial.is_edit and present is not None and digest_of(present) == trial.version.digest:
-                await self._copy_version(trial.version, present)
-        await self._switch.undo(self._path, previous, trial.generation)
+            shared = SharedFile(self._path, partial(self._put_back, trial, previous), Standing.WAY_BACK)
+            await configuration.submit(ReloadRequest(shared=shared)).result()
+        elif trial.is_edit and trial.generation and await self._runs(trial.version):
+            # A daemon of an earlier release has ended in the first trial, and has left no verdict.
+            await configuration.submit(ReloadRequest(generation=trial.generation)).result()
+
+    async def _put_back(self, trial: Trial, previous: bytes) -> bool:
+        """Restore the file, and return whether to reload it. What an operator has done meanwhile stays: an
+        edit of the file, or a rollback."""
+        present = await asyncio.to_thread(self._switch.read, self._path)
+        if present is None or present == previous or digest_of(present) != trial.version.digest:
+            return False
+        if trial.is_edit:
+            await self._copy_version(trial.version, present)
+        if not await self._switch.exchange(self._path, present, previous):
+            return False
+        return await self._runs(trial.version) or await self._switch.configuration.runs_text(
+            self._path, previous
+        )
+
+    async def _runs(self, version: Version) -> bool:
+        text = await self._local.text(version.digest)
+        return text is not None and await self._switch.configuration.runs_text(self._path, text)
 
     async def _keep_recalled_version(self, version: Version, present: bytes | None) -> list[str]:
         """Save the operator's text if it has failed, here or on a later node, and `version` replaces it.
@@ -141,15 +235,12 @@ class Trials:
         log.info(f"Cluster: {remark}")
         return remark
 
-    async def _keep_edit(self, version: Version) -> bytes | None:
-        """Return the content of the file, and save a copy unless it is that of a version."""
+    async def _keep_edit(self, version: Version, content: bytes | None) -> None:
+        """Save a copy of the file's content, unless it is that of a version."""
         local = self._local
-        content = await asyncio.to_thread(self._switch.read, self._path)
-        known = {version.digest, local.offered, local.running.digest if local.running else ""}
+        known = {version.digest, local.running.digest if local.running else ""}
         if local.failed is not None:
             known.add(local.failed.digest)
-        if local.trial is not None:
-            known |= {local.trial.previous, local.trial.version.digest}
         if content is not None and digest_of(content) not in known:
             copy = await asyncio.to_thread(local.keep_copy, self._path, content)
             log.condition(
@@ -159,4 +250,3 @@ class Trials:
             if local.running is not None:  # a node that joins has no edit, but any file
                 local.edit = copy
                 await local.save()
-        return content

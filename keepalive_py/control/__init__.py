@@ -3,6 +3,7 @@
 | file | what it holds |
 |---|---|
 | `backend` | the interface to the daemon, implemented by `daemon.control_backend` |
+| `reloads` | a request for a reload, and its result |
 | `event_log` | the recent events of all features |
 | `resources/` | the resources of the API, one file each; `__init__` lists them |
 | `http/` | listeners, routing, roles, requests, limits |

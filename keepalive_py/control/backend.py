@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.response_cache import ResponseCache
+from keepalive_py.control.reloads import Reload, ReloadRequest
 from keepalive_py.sources.registered import PoolTexts
 
 Json = dict[str, Any]
@@ -89,6 +90,12 @@ class ClusterVersions(Protocol):
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the file of this node, or an older version, and return the new version."""
 
+    async def preview(self, number: int) -> Json:
+        """Return the changes that a version would make on this node."""
+
+    async def undo(self, reason: str, by: str) -> Mapping[str, Any]:
+        """Stop the rollout or revert the last one, and return the version that does it."""
+
     async def forget_node(self, name: str) -> None:
         """Stop missing a node that has left the cluster for good."""
 
@@ -98,33 +105,7 @@ class ReloadState(NamedTuple):
 
     generation: int = 0
     digest: str = ""
-    is_reloading: bool = False
     refusal: str = ""
-    needs_confirmation: bool = False
-
-
-class TrialResult(NamedTuple):
-    """The end of a trial. `failure` has the causes and a way on, and is "" if it has passed. `unverified`
-    says what it could not show."""
-
-    failure: str = ""
-    unverified: tuple[str, ...] = ()
-
-
-class ChangeTrial(Protocol):
-    """The trial of one change on this node: write the files, `begin`, reload, `watch`, and perhaps `undo`."""
-
-    async def begin(self, had_quorum: Collection[str] = ()) -> None:
-        """Remember the node as it is. The services in `had_quorum` count as working in any case."""
-
-    def with_quorum(self) -> list[str]:
-        """Return the services that worked at the beginning."""
-
-    async def watch(self, seconds: float) -> TrialResult:
-        """Return at the first failure, or when clients have been no worse off for so long."""
-
-    async def undo(self, failure: str) -> None:
-        """Run the configuration from the beginning again. The files stay as they are."""
 
 
 class Configurations(Protocol):
@@ -145,14 +126,23 @@ class Configurations(Protocol):
     async def preview(self, candidate: str = "") -> Json:
         """Return the changes that a reload would make."""
 
+    async def preview_text(self, path: str, content: bytes) -> Json:
+        """Return the same as if the file had this content."""
+
+    def submit(self, request: ReloadRequest) -> Reload:
+        """Have a request served after the earlier ones."""
+
+    def stop_trials(self, reason: str) -> None:
+        """Have the running trial and the waiting ones fail at once."""
+
     async def apply(self, *, confirm: bool) -> Json:
         """Reload, and return the new status and whether the reload has finished."""
 
-    async def try_files(self, seconds: float, *, confirm: bool) -> Json:
+    async def try_files(self, seconds: float, *, confirm: bool, accept: bool = False) -> Json:
         """Reload, and go back if clients are worse off within so many seconds. Returns as `apply` does."""
 
     async def refusal_of_files(self) -> str:
-        """Return why a reload would not apply the files now, or ""."""
+        """Return why a trial would not apply the files now, or "". A start then holds them back too."""
 
     async def runs_text(self, path: str, content: bytes) -> bool:
         """Return whether the running configuration has read this content from the file. Raises OSError."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from keepalive_py.announcer.component import Announcer, block_of
@@ -43,13 +44,14 @@ from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
 from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (see below)
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.status.balancer_dumps import BalancerDumps
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.memory_problems import MemoryProblems
 from keepalive_py.daemon.status.problems import BalancerProblems
+from keepalive_py.daemon.status.removed_services import find_removed
 from keepalive_py.daemon.team_backend import TeamBackend
-from keepalive_py.daemon.trial.reload_trial import ReloadTrials
 from keepalive_py.daemon.trial.trial import NodeTrial, TrialParts
 from keepalive_py.dataplane import DPVS
 from keepalive_py.dataplane.access.component import AccessLists
@@ -107,6 +109,7 @@ class Assembly:
         self,
         basic: BasicParts,
         reloader: Reloader,
+        life_cycle: LifeCycle,
         host: Host,
         dataplane: Dataplane,
         dbus_actions: Mapping[str, Callable[[], None]],
@@ -192,8 +195,8 @@ class Assembly:
             describe_limits=limits.describe,
             forget_withdrawals=announcer.forget_withdrawals,
         )
-        trials = ReloadTrials(reloader, lambda: NodeTrial(trial_parts))
-        requests = ConfigRequests(reloader, trials)
+        self.create_trial = partial(NodeTrial, trial_parts)
+        requests = ConfigRequests(reloader, life_cycle, partial(find_removed, balancer))
 
         # The cluster.
         replicator = SessionReplicator(forwarder, state, lambda: capabilities.lack(REPLICATION))
@@ -209,7 +212,7 @@ class Assembly:
             NodeParts(
                 balancer.overrides,
                 description,
-                FileSwitch(requests, lambda: NodeTrial(trial_parts)),
+                FileSwitch(requests),
                 state,
                 requests,
                 replicator.on_nodes,
@@ -277,13 +280,12 @@ class Assembly:
             basic.reload_time,
             basic.auto_priority,
             basic.notifier,  # after all that cause events: its scripts and mails are the last to end
-            BalancerProblems(balancer, reloader),
+            BalancerProblems(balancer, reloader, life_cycle),
             MemoryProblems(options, running, node),
             SnmpComponent(context, vrrp, options),
             DbusComponent(vrrp, dbus_actions),
             basic.watch,
             basic.stored_data,
-            trials,
             NatRoutes(dataplane.name),
             basic.control_socket,  # at a stop the API is the first to go
             control,  # last: webhooks report what the others do

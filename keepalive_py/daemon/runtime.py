@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
+from keepalive_py.control.reloads import ChangeTrial
 from keepalive_py.daemon.auto_priority import AutoPriority
 from keepalive_py.daemon.basic_host import BasicHost
 from keepalive_py.daemon.components import BasicParts, Components
@@ -33,6 +34,7 @@ from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.process_keeper import ProcessKeeper
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.reload.reloader import Reloader
@@ -77,6 +79,7 @@ class DaemonRuntime:
 
     basic: BasicParts  # these exist after `build`
     reloader: Reloader
+    life_cycle: LifeCycle
 
     def __init__(
         self,
@@ -123,7 +126,7 @@ class DaemonRuntime:
             number = getattr(error, "errno", None)
             self.systemd.failed(number or 1)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
-        self.start_loop(self.reloader.run, "reload")
+        self.start_loop(self.life_cycle.run, "reload")
         self.start_loop(lambda: self.upgrades.serve(self.upgrade_obstacle), "upgrade")
         self.start_loop(self.notify_watchdog, "watchdog")
         self.start_loop(reap_orphans, "orphans")
@@ -146,8 +149,10 @@ class DaemonRuntime:
         basic = self.basic = self.create_basic_parts()
         self.reloader = Reloader(
             self.options, self.running, basic, self.grow_for, self.history, self.host.load_config,
-            self.credentials, self.systemd, self.reload_requested, self.paths.reload_flag,
+            self.credentials, self.systemd, self.paths.reload_flag,
         )  # fmt: skip
+        self.life_cycle = LifeCycle(self.reloader, self.reload_requested, self.create_trial)
+        await self.life_cycle.recall()
         if not self.starts_vrrp_only():
             self.assembly = await self.assemble()
         self.dump_files = DumpFiles(
@@ -204,7 +209,7 @@ class DaemonRuntime:
                 await self.assembly.adopt()
                 self.reloader.use(self.assembly.components, self.assembly.balancer, self.assembly.pools)
                 await self.assembly.start(Components())
-            await self.reloader.on_started()
+            await self.life_cycle.on_started()
 
     @property
     def components(self) -> Components:
@@ -228,7 +233,7 @@ class DaemonRuntime:
         host, handlers = self.host if isinstance(self.host, Host) else Host(), self.signal_handlers()
         dataplane = await host.open_dataplane(self.running.config, self.options, self.state)
         actions = {name: handlers[number] for name, number in DBUS_METHODS.items()}
-        return Assembly(self.basic, self.reloader, host, dataplane, actions)
+        return Assembly(self.basic, self.reloader, self.life_cycle, host, dataplane, actions)
 
     async def grow(self) -> Assembly:
         """Add the rest to a node that only runs VRRP, wholly or not at all. It starts with the running
@@ -264,6 +269,10 @@ class DaemonRuntime:
             return self.assembly
         return await asyncio.shield(grow())
 
+    def create_trial(self) -> ChangeTrial:
+        assert self.assembly is not None, "only the API and the cluster ask for a trial"
+        return self.assembly.create_trial()
+
     async def api_backend(self) -> Backend:
         return (await self.require()).backend
 
@@ -274,7 +283,7 @@ class DaemonRuntime:
 
     async def upgrade_obstacle(self) -> str:
         """Return why an upgrade is refused, or "" when no other node of the cluster is upgraded any more."""
-        check = partial(upgrade_obstacle, self.reloader)
+        check = partial(upgrade_obstacle, self.reloader, self.life_cycle)
         why = await check()
         return why if why or self.assembly is None else await self.assembly.cluster.wait_turn(check)
 

@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from keepalive_py.control.reloads import ReloadRequest
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
@@ -41,16 +43,18 @@ class UpgradeRequests:
                 self._stopping.set()
 
 
-async def upgrade_obstacle(reloader: Reloader) -> str:
+async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
     """Return an error of the new program or of the present files, or ""."""
     why = ""
     with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
         try:
-            loaded = await reloader.load()
+            loaded = await reloader.load(ReloadRequest())
         except DiskStalled as error:
             return evidence_of(error)
         verdict = judge(reloader.options, reloader.running.loaded, loaded)
         why = "" if verdict.pending else f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
+        if why:
+            await life_cycle.remember_refusal(loaded, verdict)
     why = why or await upgrade.obstacle()
     for component in reloader.components:
         why = why or await component.prepare_upgrade()

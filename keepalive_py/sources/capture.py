@@ -43,12 +43,16 @@ class ConfigSnapshot:
             digest.update(text)
         return digest.hexdigest()[:16]
 
-    def digest_without_pools(self, state_directory: str) -> str:
-        """Hash what operators have written. Registered servers are live state, and change by themselves."""
+    def texts_without_pools(self, state_directory: str) -> dict[str, bytes]:
+        """Return what operators have written. Registered servers are live state, and change by themselves."""
         texts = {path: text for path, text in self.texts.items() if not is_pool_file(path, state_directory)}
         if self.inputs is not None:
             texts.pop(self.main, None)
             texts |= {path: _encoded(text) for path, text in self.inputs.texts.items()}
+        return texts
+
+    def digest_without_pools(self, state_directory: str) -> str:
+        texts = self.texts_without_pools(state_directory)
         return self.digest if texts == self.texts else ConfigSnapshot(self.main, texts=texts).digest
 
     def as_json(self) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from keepalive_py.announcer.component import Announcer, block_of
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
@@ -321,7 +322,7 @@ class Daemon(Faults, Expectations):
     @property
     def refusal(self) -> str:
         """Why the last reload was refused, or ""."""
-        rejected = self.runtime.reloader.rejected
+        rejected = self.runtime.life_cycle.rejected
         return "" if rejected is None else rejected.why
 
     async def reload(
@@ -336,10 +337,10 @@ class Daemon(Faults, Expectations):
         self._require_running()
         self.runtime.set_source(config, values)
         self._note("reload")
-        self.runtime.reloader.is_confirmed = confirm
-        await self._run(self.runtime.reloader.reload())
+        reload = self.runtime.life_cycle.submit(ReloadRequest(is_confirmed=confirm))
+        result = await self._run(reload.result())
         await self.wait_synced()
-        return self.runtime.reloader.rejected is None
+        return not result.failure
 
     async def drain(self, address: str | None = None, *, service: str | None = None) -> None:
         """Drain a real server, a virtual address, or the whole node, as `keepalive-ctl drain --force` does.

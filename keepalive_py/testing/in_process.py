@@ -75,7 +75,7 @@ class InProcessDaemon(DaemonRuntime):
         self.assembly.components.add(HostComponent(self.simulated_host))
         await self.run_boundary_script("startup")
         await self.start()
-        self.start_loop(self.reloader.run, "reload")  # for the API, `reload_time_file` and `--watch`
+        self.start_loop(self.life_cycle.run, "reload")
 
     async def end(self) -> None:
         await self.stop()

@@ -123,7 +123,7 @@ async def test_a_bad_version_stops_at_the_first_node_which_keeps_the_edit(
     assert (cluster[1].directory / "shared.conf").read_text() == SERVERS
     (copy,) = (cluster[1].directory / "state/unpublished").iterdir()
     assert copy.read_text() == UNREACHABLE
-    assert cluster[1].daemon.runtime.reloader.rejected is None
+    assert cluster[1].daemon.runtime.life_cycle.rejected is None
 
 
 async def test_all_nodes_go_back_if_a_later_one_fails(
@@ -238,8 +238,7 @@ async def test_a_failed_version_that_changes_the_cluster_block_is_undone_once(no
     file.write_text(edit)
     assert await node.ctl("cluster", "config", "put", "--no-wait") == 0
     await until(lambda: (cluster_status(node).get("newest_version") or {}).get("failure"))
-    assert (await node.table(), file.read_text()) == ({A: 1, B: 1}, good)
-    assert [copy.read_text() for copy in (node.directory / "state/unpublished").iterdir()] == [edit]
+    assert (await node.table(), file.read_text()) == ({A: 1, B: 1}, edit)
 
 
 def cluster_status(node: Node):
@@ -307,3 +306,82 @@ async def test_the_status_names_problems_and_missing_nodes(cluster: list[Node], 
     assert await first.ctl("cluster", "forget", "lvs3") == 0
     await until(lambda: not any(node.membership.status()["missing_nodes"] for node in (first, second)))
     assert await first.ctl("cluster", "status", "--check") == 0
+
+
+# ---------------------------------------------------------------- the operator has the last word
+
+HEAVIER = SERVERS.replace("weight 1", "weight 5")
+
+
+async def put(node, text, *options):
+    write(node, text)
+    return await node.ctl("cluster", "config", "put", *options)
+
+
+async def until_complete(cluster, number):
+    def versions():
+        return [node.membership.status()["newest_version"] or {} for node in cluster]
+
+    await until(lambda: all(each.get("number") == number and each["is_complete"] for each in versions()))
+
+
+async def test_an_undo_gets_no_trial_and_a_second_one_does_not_restore_the_change(cluster, capsys):
+    first, second, _ = cluster
+    assert await put(first, SERVERS, "--at-once") == 0
+    assert await first.ctl("cluster", "config", "undo") == 1
+    assert "no earlier version" in capsys.readouterr().err
+    assert await put(first, HEAVIER, "--at-once") == 0
+    await until_complete(cluster, 2)
+    with mock.patch.object(NodeTrial, "watch", side_effect=never):
+        for node in (second, first):
+            assert await node.ctl("cluster", "config", "undo") == 0
+            assert [await each.table() for each in cluster] == [{A: 1, B: 1}] * 3
+        assert await first.ctl("cluster", "config", "put", "--version", "2", "--force") == 0
+    assert [await each.table() for each in cluster] == [{A: 5, B: 5}] * 3
+
+
+@pytest.mark.parametrize("words", [("cluster", "config", "undo"), ("config", "rollback", "1")])
+async def test_an_operator_stops_a_rollout_in_its_trial(cluster, words):
+    first = cluster[0]
+    assert await put(first, SERVERS, "--at-once") == 0
+    with mock.patch.object(NodeTrial, "watch", side_effect=never) as watch:
+        publishing = asyncio.create_task(put(first, HEAVIER))
+        await until(lambda: watch.called)
+        assert await first.ctl(*words) == 0
+        assert await publishing == 1
+    assert [await node.table() for node in cluster] == [{A: 1, B: 1}] * 3
+
+
+async def test_an_undo_neither_runs_nor_minds_a_refused_edit_of_another_file(cluster):
+    first, second, _ = cluster
+    assert await put(first, SERVERS, "--at-once") == 0
+    assert await put(first, HEAVIER, "--at-once") == 0
+    main = second.directory / "given.conf"
+    main.write_text("virtual_server 192.0.2.11 80 {\n" + main.read_text())
+    assert await second.ctl("reload") == 1
+    assert await first.ctl("cluster", "config", "undo") == 0
+    assert await second.table() == {A: 1, B: 1}
+    assert "given.conf was refused" in second.daemon.refusal
+
+
+async def test_a_shown_effect_is_accepted_on_all_nodes_and_by_one_that_returns(cluster, nodes, start, capsys):
+    first, second, _ = cluster
+    assert await put(first, SERVERS, "--at-once") == 0
+    await nodes.stop("lvs3")
+    await until(lambda: first.membership.status()["missing_nodes"])
+    assert await put(first, UNREACHABLE, "--accept") == 1  # nothing was shown yet
+    assert "until they return: lvs3" in capsys.readouterr().err
+    await until(lambda: second.membership.status()["newest_version"]["failure"])
+    assert [await node.ctl("cluster", "config", "diff") for node in (first, second)] == [1, 0]
+    assert await put(first, UNREACHABLE, "--accept") == 0
+    third = await start("lvs3")
+    await until(lambda: third.membership.status()["nodes"].get("lvs3", {}).get("version_running") == 3)
+
+
+async def test_put_shows_the_changes_and_the_services_that_go(cluster, capsys):
+    first = cluster[0]
+    assert await put(first, SERVERS, "--at-once") == 0
+    assert await put(first, SERVERS + SERVERS.replace("192.0.2.10", "192.0.2.11"), "--at-once") == 0
+    assert "+ virtual_server 192.0.2.11 80 TCP" in capsys.readouterr().out.splitlines()
+    assert await first.ctl("cluster", "config", "put", "--version", "1") == 0
+    assert "removes TCP 192.0.2.11:80, which has 0 connections on this node" in capsys.readouterr().out

@@ -19,9 +19,11 @@ import contextlib
 import json
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from keepalive_py.cluster.decisions.turns import Version, target
@@ -390,12 +392,13 @@ def simulate(seed: int) -> World:
     return history.world
 
 
-def violations_of(seed: int) -> list[str]:
-    return simulate(seed).violations
+def outcome_of(simulate: Callable[[int], World], seed: int) -> tuple[list[str], Counter[str]]:
+    world = simulate(seed)
+    return world.violations, world.counts
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+def main(simulate: Callable[[int], World], description: str) -> int:
+    parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("--histories", type=int, default=1000)
     parser.add_argument("--first", type=int, default=0, help="the seed to begin with")
     parser.add_argument("--seed", type=int, help="print this history")
@@ -404,16 +407,20 @@ def main() -> int:
         world = simulate(args.seed)
         print("\n".join(world.trace))
         return bool(world.violations)
-    failed = 0
+    failed, total = 0, Counter[str]()
     seeds = range(args.first, args.first + args.histories)
     with ProcessPoolExecutor() as pool:
-        for seed, violations in zip(seeds, pool.map(violations_of, seeds, chunksize=20), strict=True):
+        outcomes = pool.map(partial(outcome_of, simulate), seeds, chunksize=20)
+        for seed, (violations, counts) in zip(seeds, outcomes, strict=True):
+            total += counts
             if violations:
                 failed += 1
                 print(f"seed {seed}: {violations[0]}", flush=True)
     print(f"{args.histories} histories, {failed} with a violation")
+    for subject, count in sorted(total.items()):
+        print(f"{count} {subject}")
     return bool(failed)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(simulate, __doc__))

@@ -8,6 +8,7 @@ import json
 import math
 import random
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
@@ -16,7 +17,6 @@ from unittest import mock
 from keepalive_py.cluster import follower, switch
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.control.backend import ReloadState, TrialResult
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
@@ -26,6 +26,7 @@ from keepalive_py.system import log, switch_interval
 from keepalive_py.system.saved_pools import read_registered
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
+from lab.cluster_daemon import ModelDaemon, without_disk
 from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
 
 T = TypeVar("T")
@@ -96,6 +97,11 @@ class World:
         self.loop = VirtualLoop()
         self.on_override: Callable[[Host, str, Override | None], None] = lambda *_: None
         self.on_pool: Callable[[Host], None] = lambda _: None
+        self.on_running: Callable[[Host], None] = lambda _: None
+        self.on_refused: Callable[[Host, dict[str, bytes]], None] = lambda *_: None
+        self.on_passed: Callable[[Host], None] = lambda _: None
+        self.fails_trials = False
+        self.counts = Counter[str]()  # of what the history has exercised
 
     def _unix_time(self) -> float:
         return EPOCH + self.loop.now
@@ -118,6 +124,7 @@ class World:
     def _patched(self) -> Iterator[None]:
         logger = SimpleNamespace(error=self.note)
         with (
+            without_disk(),
             mock.patch.object(time, "time", self._unix_time),
             mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
             mock.patch.object(switch_interval, "SLICE_TIME", math.inf),
@@ -126,6 +133,7 @@ class World:
             ),
             mock.patch.multiple(
                 log, info=self.note, warning=self.note, frequent_event=self.note, logger=logger,
+                hold_failure=lambda where, error, *_: self.check(False, f"error in {where}: {error!r}"),
                 internal_error=lambda where, error: self.check(False, f"error in {where}: {error!r}"),
             ),
         ):  # fmt: skip
@@ -133,37 +141,47 @@ class World:
 
 
 class Host:
-    """A node. Its file says how it behaves: `invalid` is refused, `bad` loses the quorum, `only NAME` does so
-    on that node. It is the table of overrides and the configuration of its `Membership`, too."""
+    """A node with the shared file, and one for each of `teams`. `lab.cluster_daemon` explains their texts.
+    It is the table of overrides and the pools of its `Membership`, too."""
 
-    def __init__(self, name: str, world: World) -> None:
+    def __init__(self, name: str, world: World, teams: Collection[str] = ()) -> None:
         self.name = name
         self.path = f"/{name}/shared.conf"
+        self.paths = [self.path, *(f"/{name}/{team}.conf" for team in teams)]
         self.link = Link(world.chance)
         self.state = MemoryState()
         self.overrides = Overrides()
         self.drain: Drain | None = None
-        self.running = world.files[self.path] = FIRST_TEXT
+        world.files.update(dict.fromkeys(self.paths, FIRST_TEXT))
         self.pool: set[str] = set()
         self.membership: Membership | None = None
         self.tasks: list[asyncio.Task[None]] = []
         self._world = world
-        self._is_refused = False
+
+    @property
+    def running(self) -> bytes:
+        """The text of the shared file that runs."""
+        return self.daemon.texts[self.path]
 
     def start(self) -> None:
         block = Cluster(name="web", node=self.name, endpoints=URLS, config_file=self.path, settle_time=0.5)
-        this, files = cast(Any, self), switch.FileSwitch(cast(Any, self), lambda: ModelTrial(self))
+        self.daemon = ModelDaemon(self, self._world)
+        this, files = cast(Any, self), switch.FileSwitch(self.daemon.requests)
         parts = NodeParts(
             this, this, files, self.state, this, print_nothing, self._health, lambda: self.drain
         )
         self.membership = Membership(block, parts, ModelGateway(block, self._world.etcd, self.link))
-        self.running = self._world.files[self.path]
+        self._world.on_running(self)
         self._use_pool(read_registered(self.state)["shop"])
         self.tasks = [asyncio.create_task(self._start(self.membership))]
 
     async def _start(self, membership: Membership) -> None:
+        life_cycle = self.daemon.life_cycle
+        await life_cycle.recall()
         await membership.start(2.0)
         membership.on_configured()
+        await life_cycle.on_started()
+        self.tasks.append(asyncio.create_task(life_cycle.run()))
 
     @property
     def is_ready(self) -> bool:
@@ -195,24 +213,6 @@ class Host:
             self._world.on_override(self, override.server, None)
         return deleted
 
-    def reload_state(self) -> ReloadState:
-        return ReloadState(refusal="invalid" if self._is_refused else "")
-
-    async def apply(self, *, confirm: bool) -> Json:
-        await asyncio.sleep(0.2)
-        text = self._world.files[self.path]
-        self._is_refused = text.startswith(b"invalid") and text != self.running
-        if not self._is_refused:
-            self.running = text
-        return {}
-
-    async def refusal_of_files(self) -> str:
-        """An invalid text is published too, as if only the later nodes refused it."""
-        return ""
-
-    async def runs_text(self, path: str, content: bytes) -> bool:
-        return content == self.running
-
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         self._use_pool(json.loads(pools.values.get("shop", "[]")))
         return {}
@@ -224,31 +224,6 @@ class Host:
     def _health(self, servers: Collection[Endpoint]) -> dict[Endpoint, Health]:
         dead = self._world.dead
         return {each: Health.FAILING if str(each.address) in dead else Health.PASSING for each in servers}
-
-
-class ModelTrial:
-    """The trial of a `Host`, which has one service."""
-
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        self._previous = host.running
-        self._has_worked = False
-
-    async def begin(self, had_quorum: Collection[str] = ()) -> None:
-        self._has_worked = "shop" in had_quorum or not self._host.fails_with(self._previous)
-
-    def with_quorum(self) -> list[str]:
-        return ["shop"] if self._has_worked else []
-
-    async def watch(self, seconds: float) -> TrialResult:
-        if self._has_worked and self._host.fails_with(self._host.running):
-            return TrialResult(failure="shop has lost its quorum")
-        await asyncio.sleep(seconds)
-        return TrialResult()
-
-    async def undo(self, failure: str) -> None:
-        await asyncio.sleep(0.2)
-        self._host.running = self._previous
 
 
 def print_nothing(_: object) -> None:

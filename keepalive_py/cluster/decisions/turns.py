@@ -3,6 +3,9 @@
 No node leads. Each one sees the newest version and what the others run, and takes it when its turn has come:
 first the node where it was published, then the others by name. A version that fails on a node is marked, and
 no other node takes it. If some have taken it already, the previous version is published again.
+
+A *way back* is a version that repeats an accepted one. It gets no trial, and names itself as the last good
+version, so that no failure leads to the version that it has undone.
 """
 
 from __future__ import annotations
@@ -19,7 +22,11 @@ __all__ = [
     "Progress",
     "Step",
     "Version",
+    "as_way_back",
+    "before_rollout",
+    "decode_effects",
     "digest_of",
+    "encode_effects",
     "following",
     "is_based_on",
     "must_go_back",
@@ -49,7 +56,8 @@ class Version:
     """`node` is where it was published. `failure` says on which node it failed and why: no other node takes
     it then. `is_complete`: all nodes took it. `previous`: the version to publish again after a failure, 0:
     none. `digest` is the hash of the file; the fields `good…` name the last complete version before this one.
-    Earlier releases leave out the last four."""
+    `effects` have failed its trial, and `accepted` do not fail it; both are from `encode_effects`. Earlier
+    releases leave out the last fields."""
 
     number: int
     by: str = ""
@@ -64,6 +72,12 @@ class Version:
     good: int = 0
     good_created_at: float = 0.0
     good_digest: str = ""
+    effects: str = ""
+    accepted: str = ""
+
+    @property
+    def is_way_back(self) -> bool:
+        return self.good == self.number
 
     @property
     def identity(self) -> Identity:
@@ -74,8 +88,8 @@ class Version:
         """The node on which it has failed, or ""."""
         return self.failure.partition(NODE_SEPARATOR)[0]
 
-    def with_failure(self, node: str, reason: str) -> Version:
-        return replace(self, failure=f"{node}{NODE_SEPARATOR}{reason}")
+    def with_failure(self, node: str, reason: str, effects: str = "") -> Version:
+        return replace(self, failure=f"{node}{NODE_SEPARATOR}{reason}", effects=effects)
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self)
@@ -104,12 +118,38 @@ def digest_of(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()[:32]
 
 
+def encode_effects(effects: Iterable[tuple[str, str]]) -> str:
+    """Return a line with the kind and the place of each."""
+    return "\n".join(f"{kind} {place}" for kind, place in effects)
+
+
+def decode_effects(text: str) -> tuple[tuple[str, str], ...]:
+    parts = (line.partition(" ") for line in text.splitlines())
+    return tuple((kind, place) for kind, _, place in parts)
+
+
 def last_good(newest: Version) -> Version | None:
     if newest.is_complete:
         return newest
     if number := newest.good or newest.previous:
         return Version(number, created_at=newest.good_created_at, is_complete=True, digest=newest.good_digest)
     return None
+
+
+def before_rollout(newest: Version) -> Version | None:
+    """Return the version to which an undo returns. A way back returns to itself, so that the undo of a second
+    operator neither restores the outage nor goes further back."""
+    return last_good(replace(newest, is_complete=False))
+
+
+def as_way_back(version: Version) -> Version:
+    return replace(
+        version,
+        previous=0,
+        good=version.number,
+        good_created_at=version.created_at,
+        good_digest=version.digest,
+    )
 
 
 def target(newest: Version) -> Version | None:
@@ -167,7 +207,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
     if node in waiting:
         # Without the first node it is unknown whether the version works: it may be away because of it.
-        is_turn = waiting[0] == node and (wanted.is_complete or order[0] == wanted.node)
+        is_turn = waiting[0] == node and (wanted.is_complete or wanted.is_way_back or order[0] == wanted.node)
         return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
     return Step.COMPLETE if not waiting and not wanted.is_complete and order[-1] == node else Step.WAIT
 

@@ -266,7 +266,7 @@ def _line_changes(old: list[str], new: list[str], place: ConfigPath) -> Iterator
 
 
 def _plain(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Change]:
-    """Compare blocks as a whole."""
+    """Compare the blocks of extensions."""
     for key in dict.fromkeys([*old, *new]):
         before, after = old.get(key), new.get(key)
         if before == after:
@@ -276,6 +276,8 @@ def _plain(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Chang
             yield Change(ChangeKind.ADDED, place)
         elif after is None:
             yield Change(ChangeKind.REMOVED, place)
+        elif dataclasses.is_dataclass(after) and type(before) is type(after):
+            yield from _fields(before, after, place)
         else:
             yield Change(ChangeKind.CHANGED, place, "content", "(old)", "(new)")
 

@@ -9,7 +9,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
-from keepalive_py.control.resources.config import MAX_DIGITS
+from keepalive_py.control.resources.config import ACCEPT, MAX_DIGITS
 from keepalive_py.control.resources.overrides import BEHALF, author
 
 VERSION: Final = Field(
@@ -26,7 +26,10 @@ AT_ONCE: Final = Field(
     name="at_once", type="boolean", default=False, doc="Change all nodes at the same time, not one by one."
 )
 FORCE: Final = Field(
-    name="force", type="boolean", default=False, doc="Publish a file that is not based on the newest version."
+    name="force",
+    type="boolean",
+    default=False,
+    doc="Publish a file that is not based on the newest version, or an accepted version without a trial.",
 )
 NODE: Final = Field(name="node", required=True, doc="Name of the node.", example="lvs3")
 
@@ -41,12 +44,25 @@ async def versions(call: Call) -> Response:
     return [dict(version) for version in await call.host.cluster_versions().versions()]
 
 
-async def content(call: Call) -> Response:
+def version_number(call: Call) -> int:
     text = call.path["version"]
     if not text.isdecimal() or len(text) > MAX_DIGITS:
         raise not_found("version", text[:40])
-    file = (await call.host.cluster_versions().content(int(text))).decode("utf-8", "surrogateescape")
-    return {"version": int(text), "text": redact({"": file})[""]}
+    return int(text)
+
+
+async def content(call: Call) -> Response:
+    number = version_number(call)
+    file = (await call.host.cluster_versions().content(number)).decode("utf-8", "surrogateescape")
+    return {"version": number, "text": redact({"": file})[""]}
+
+
+async def preview(call: Call) -> Response:
+    return await call.host.cluster_versions().preview(version_number(call))
+
+
+async def undo(call: Call) -> Response:
+    return dict(await call.host.cluster_versions().undo(call.body["reason"], author(call)))
 
 
 async def publish(call: Call) -> Response:
@@ -108,8 +124,29 @@ CLUSTER: Final = (
         answer="The new version, which the nodes take one after the other.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(VERSION, REASON, AT_ONCE, FORCE, BEHALF),
+        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, BEHALF),
         handler=publish,
         errors=(404, 409, 413, 503),
+    ),
+    Resource(
+        method="GET",
+        path="/v1/cluster/versions/{version}/preview",
+        summary="Return the changes that a version would make on this node.",
+        answer="As /v1/config/preview.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        handler=preview,
+        errors=(404, 503),
+    ),
+    Resource(
+        method="POST",
+        path="/v1/cluster/undo",
+        summary="Stop the rollout, or revert the last one.",
+        answer="The new version, which all nodes take at once and without a trial.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        body=(REASON, BEHALF),
+        handler=undo,
+        errors=(404, 409, 503),
     ),
 )

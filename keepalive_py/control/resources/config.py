@@ -27,6 +27,12 @@ TRIAL: Final = Field(
     least=0,
     most=3600,
 )
+ACCEPT: Final = Field(
+    name="accept",
+    doc="In this trial, accept the effects for which the same edit has failed before.",
+    type="boolean",
+    default=False,
+)
 CANDIDATE: Final = Field(name="candidate", doc="Token of a file that `config validate` offers.", default="")
 
 
@@ -54,7 +60,7 @@ async def preview(call: Call) -> Response:
 async def apply(call: Call) -> Response:
     if call.body["trial_seconds"] is not None:
         return await call.host.config_state().try_files(
-            call.body["trial_seconds"], confirm=call.body["confirm"]
+            call.body["trial_seconds"], confirm=call.body["confirm"], accept=call.body["accept"]
         )
     return await call.host.config_state().apply(confirm=call.body["confirm"])
 
@@ -99,7 +105,7 @@ CONFIG: Final = (
         method="GET",
         path="/v1/config/preview",
         summary="Return the changes that a reload would make now.",
-        answer="Changes, diagnostics, and whether it would be refused or wait for confirmation.",
+        answer="Changes, removed services, diagnostics, and whether it would be refused or held back.",
         role=Role.READER,
         scope=Scope.NODE,
         query=(CANDIDATE,),
@@ -113,7 +119,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL),
+        body=(CONFIRM, TRIAL, ACCEPT),
         handler=apply,
         errors=(409,),
     ),

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from keepalive_py.config.language.characters import clean_text
+from keepalive_py.config.model import Config
 from keepalive_py.config.redact import redact
 from keepalive_py.control.backend import ReloadState
-from keepalive_py.control.http.errors import bad_request, unavailable
+from keepalive_py.control.http.errors import ApiError, bad_request, unavailable
+from keepalive_py.control.reloads import Reload, ReloadRequest, TrialResult
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.candidate import Candidate
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig, load, usual_target
 from keepalive_py.daemon.reload.preview import MAX_SHOWN, describe, pending_json
 from keepalive_py.daemon.reload.reload_checks import (
     Verdict,
 )
 from keepalive_py.daemon.reload.reloader import Reloader
-from keepalive_py.daemon.trial.reload_trial import ReloadTrials
+from keepalive_py.daemon.reload.states import State
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import disk
@@ -30,54 +33,55 @@ from keepalive_py.system.late_imports import ProgramReplaced
 __all__ = ["ConfigRequests"]
 
 RELOAD_TIMEOUT: Final = 25.0  # seconds
+STOPPING: Final = "the daemon is stopping, and the reload has ended without a verdict"
 
 Json = dict[str, Any]
+FindRemoved = Callable[[Config], Awaitable[list[Json]]]  # the running services that a configuration lacks
 T = TypeVar("T")
 
 
 class ConfigRequests:
     """Implements `control.backend.Configurations`."""
 
-    def __init__(self, reloader: Reloader, trials: ReloadTrials) -> None:
+    def __init__(self, reloader: Reloader, life_cycle: LifeCycle, find_removed: FindRemoved) -> None:
         self._reloader = reloader
-        self._trials = trials
+        self._life_cycle = life_cycle
+        self._find_removed = find_removed
+        self._trial: Reload | None = None  # the last one that the API has asked for
 
     @property
     def applied_at(self) -> float:
         return self._reloader.applied_at
 
     def reload_state(self) -> ReloadState:
-        reloader = self._reloader
-        generation, rejected = reloader.history.current, reloader.rejected
+        generation, rejected = self._reloader.history.current, self._life_cycle.rejected
         return ReloadState(
             generation.number if generation else 0,
-            reloader.running.loaded.capture.digest,
-            reloader.is_reloading,
+            self._reloader.running.loaded.capture.digest,
             rejected.why if rejected else "",
-            rejected is not None and rejected.pending is not None,
         )
 
     def status(self) -> Json:
-        reloader = self._reloader
-        running, rejected, options = reloader.running.loaded, reloader.rejected, reloader.options
+        reloader, life_cycle = self._reloader, self._life_cycle
+        running, rejected, options = reloader.running.loaded, life_cycle.rejected, reloader.options
         pending = rejected.pending if rejected is not None else None
         return {
             "file": options.template or options.config_file,
             "files": list(running.files),
             **self._running(),
             "origin": running.origin,
-            "reloading": reloader.is_reloading or self._trials.is_running,
-            "trial": self._trials.last_trial(),
+            "reloading": reloader.is_reloading or life_cycle.is_busy,
+            "trial": self._last_trial(),
             "verified": reloader.verified,
             "refused": None if rejected is None else rejected.as_json(),
             "pending_confirmation": None if pending is None else pending_json(pending),
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
-            "warnings": reloader.warnings[:MAX_SHOWN],
-            "waived": [reason.text for reason in reloader.waived] if rejected is None else [],
+            "warnings": life_cycle.warnings[:MAX_SHOWN],
+            "waived": [reason.text for reason in life_cycle.waived] if rejected is None else [],
         }
 
     def summary(self) -> Json:
-        rejected = self._reloader.rejected
+        rejected = self._life_cycle.rejected
         return {
             **self._running(),
             "refused": None if rejected is None else rejected.why,
@@ -90,6 +94,7 @@ class ConfigRequests:
             "digest": running.capture.digest,
             "applied_at": round(self._reloader.applied_at, 3),
             "generation": generation.number if generation is not None else None,
+            "state": self._life_cycle.state.value,
             "instead_of_files": running.why or None,
         }
 
@@ -116,16 +121,32 @@ class ConfigRequests:
 
     async def preview(self, candidate: str = "") -> Json:
         """Return what a reload would do now, or after the `candidate` is installed. Raises ApiError."""
-        running, loaded, verdict = await self._judge(candidate)
-        with loading_config():
-            return await asyncio.to_thread(describe, running, loaded, verdict)
+        return await self._preview(lambda: self._load(candidate))
 
-    async def _judge(self, candidate: str) -> tuple[LoadedConfig | None, LoadedConfig, Verdict]:
+    async def preview_text(self, path: str, content: bytes) -> Json:
+        reloader = self._reloader
+        candidate = Candidate(path, content)
+        return await self._preview(
+            lambda: reloader.with_offered_pools(load(reloader.options, candidate=candidate))
+        )
+
+    async def _preview(self, read: Callable[[], LoadedConfig]) -> Json:
+        running, loaded, verdict = await self._judge(read)
+        with loading_config():
+            preview = await asyncio.to_thread(describe, running, loaded, verdict)
+        is_on_trial = self._life_cycle.state is State.ON_TRIAL
+        failures = [] if is_on_trial else [each.text for each in self._life_cycle.failed_trials(loaded)]
+        removed = [] if loaded.config is None else await self._find_removed(loaded.config)
+        return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
+
+    async def _judge(
+        self, read: Callable[[], LoadedConfig]
+    ) -> tuple[LoadedConfig | None, LoadedConfig, Verdict]:
         """Return the running configuration, the new one, and the verdict on it."""
         reloader = self._reloader
         try:
             with loading_config():
-                loaded = await disk.run_reader(lambda: self._load(candidate))
+                loaded = await disk.run_reader(read)
         except ProgramReplaced as error:
             return None, LoadedConfig(None, ()), Verdict(str(error))
         except disk.DiskStalled as error:
@@ -146,17 +167,41 @@ class ConfigRequests:
 
     async def apply(self, *, confirm: bool) -> Json:
         """Reload. `confirm` accepts the reasons of the last refusal, or any if there was none."""
-        self._reloader.is_confirmed |= confirm
-        return await self._reload()
+        return await self._answer(self.submit(ReloadRequest(is_confirmed=confirm)))
 
-    async def try_files(self, seconds: float, *, confirm: bool) -> Json:
+    async def try_files(self, seconds: float, *, confirm: bool, accept: bool = False) -> Json:
         """Reload as a trial. Raises ApiError."""
-        trial = self._trials.start(seconds, confirm=confirm)
-        finished, _ = await asyncio.wait((trial,), timeout=RELOAD_TIMEOUT)
-        return {"finished": bool(finished), **self.status()}
+        if self._trial is not None and not self._trial.outcome.done():
+            raise ApiError(409, "trial-running", "another reload is on trial", "wait for its result")
+        self._trial = self.submit(
+            ReloadRequest(is_confirmed=confirm, trial_seconds=seconds, accepts_shown=accept)
+        )
+        return await self._answer(self._trial)
+
+    def _last_trial(self) -> Json | None:
+        if self._trial is None:
+            return None
+        outcome = self._trial.outcome
+        if not outcome.done():
+            return {"state": "running", "failure": "", "unverified": [], "effects": []}
+        result = TrialResult(failure=STOPPING) if outcome.cancelled() else outcome.result()
+        return {
+            "state": "failed" if result.failure else "passed",
+            "failure": result.failure,
+            "unverified": list(result.unverified),
+            "effects": [{"kind": kind, "where": place} for kind, place in result.effects[:MAX_SHOWN]],
+        }
+
+    def submit(self, request: ReloadRequest) -> Reload:
+        return self._life_cycle.submit(request)
+
+    def stop_trials(self, reason: str) -> None:
+        self._life_cycle.stop_trials(reason)
 
     async def refusal_of_files(self) -> str:
-        _, _, verdict = await self._judge("")
+        running, loaded, verdict = await self._judge(lambda: self._load(""))
+        if verdict.refusal and running is not None:
+            await self._life_cycle.remember_refusal(loaded, verdict)
         return verdict.refusal
 
     async def runs_text(self, path: str, content: bytes) -> bool:
@@ -166,14 +211,16 @@ class ConfigRequests:
 
     async def rollback(self, number: int) -> Json:
         """Reload with generation `number` instead of the files."""
-        self._reloader.next_generation = number
-        return await self._reload()
+        self.stop_trials(f"an operator went back to generation {number}")
+        return await self._answer(self.submit(ReloadRequest(generation=number)))
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         return await self._reloader.offer_pools(pools)
 
-    async def _reload(self) -> Json:
-        finished, _ = await asyncio.wait((self._reloader.wait_reloaded(),), timeout=RELOAD_TIMEOUT)
+    async def _answer(self, reload: Reload) -> Json:
+        finished, _ = await asyncio.wait((reload.outcome,), timeout=RELOAD_TIMEOUT)
+        if reload.outcome.cancelled():
+            raise unavailable(STOPPING)
         return {"finished": bool(finished), **self.status()}
 
 

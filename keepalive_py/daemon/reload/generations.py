@@ -59,7 +59,7 @@ class Generation:
 
 @dataclass(frozen=True, slots=True)
 class Pin:
-    """An operator went back to `generation`. It runs as long as the files have this digest."""
+    """A start runs `generation`, the last accepted one, as long as the files have this digest."""
 
     generation: int
     digest: str

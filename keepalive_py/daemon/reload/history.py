@@ -10,9 +10,11 @@ from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.generations import Generation, Generations, Pin
+from keepalive_py.daemon.reload.held_edits import HeldEdits
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
 from keepalive_py.daemon.reload.pool_update import with_pools
 from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.states import RULES, State, Treatment
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.rendered import is_bundled
@@ -20,32 +22,54 @@ from keepalive_py.system import disk, log
 from keepalive_py.system.saved_pools import read_pools
 from keepalive_py.system.state_directory import StateDirectory, state_directory
 
-__all__ = ["ConfigHistory", "load_at_start", "load_generation"]
+__all__ = ["ConfigHistory", "choose_at_start", "load_at_start", "load_generation", "refusal_at_start"]
 
 
 def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
-    """Return the configuration to start with: that of the files, unless an older one must replace it.
+    """Return the configuration to start with: that of the files, unless their state holds them back."""
+    return choose_at_start(options, state_directory(options, read_only=read_only), load)
 
-    That is the case if an operator went back to it and the files did not change since, or if the files are
-    broken and `--last-good` is set."""
-    loaded = load(options, known=KnownBlocks())
-    generations = Generations(state_directory(options, read_only=read_only), options.config_history)
+
+def choose_at_start(options: Options, directory: StateDirectory, load: Load) -> LoadedConfig:
+    """Follow `states.RULES`. With `--last-good`, files that would run are judged first."""
+    files = load(options, known=KnownBlocks())
+    generations = Generations(directory, options.config_history)
+    state, why = _saved_state(files.capture, generations)
+    treatment = RULES[state].at_start
+    if treatment is Treatment.RUN and not options.last_good:
+        return files
     pin = generations.pin()
-    if pin is not None and pin.digest in _possible_pin_digests(loaded.capture, generations):
-        why = f"an operator went back to generation {pin.generation}, and the files did not change since"
-        pinned = load_generation(options, generations, pin.generation, loaded, why)
-        return loaded if pinned is None else replace(pinned, pinned=True)
-    newest = generations.newest() if options.last_good else None
-    if newest is None or newest.digest == loaded.capture.digest:
-        return loaded
-    good = load_generation(options, generations, newest.number, loaded, "")
+    accepted = generations.newest() if pin is None else generations.find(pin.generation)
+    if accepted is None or (treatment is not Treatment.HOLD and accepted.digest == files.capture.digest):
+        return files
+    good = load_generation(options, generations, accepted.number, files, why, load)
     if good is None:
-        return loaded
+        return files
+    if treatment is Treatment.HOLD:
+        return replace(good, pinned=True)
+    why = refusal_at_start(options, good, files)
+    return replace(good, why=why) if why else files
+
+
+def _saved_state(files: ConfigSnapshot, generations: Generations) -> tuple[State, str]:
+    """Return the state in which the last daemon has left these files, and the reason."""
+    edits = HeldEdits(generations.directory)
+    edits.load()
+    held, pin = edits.find(files), generations.pin()
+    if held is not None and RULES[held.state].at_start is Treatment.HOLD:
+        return held.state, held.summary
+    if pin is not None and pin.digest in _possible_pin_digests(files, generations):
+        why = f"an operator went back to generation {pin.generation}, and the files did not change since"
+        return State.ROLLED_BACK, why
+    return (State.EDITED, "") if held is None else (held.state, held.summary)
+
+
+def refusal_at_start(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
+    """Return why a start that judges the files runs `good` instead, or ""."""
     # The interfaces of a namespace are unknown until the daemon has entered it.
-    is_elsewhere = options.namespace or loaded.settings.net_namespace
-    verdict = judge(options, good, replace(loaded, references=()) if is_elsewhere else loaded, is_start=True)
-    why = str(verdict.pending or verdict.refusal)
-    return replace(good, why=why) if why else loaded
+    is_elsewhere = options.namespace or files.settings.net_namespace
+    verdict = judge(options, good, replace(files, references=()) if is_elsewhere else files, is_start=True)
+    return str(verdict.pending or verdict.refusal)
 
 
 def _pin_digest(files: ConfigSnapshot, state: str, bundled: dict[str, str]) -> str:
@@ -96,20 +120,22 @@ class ConfigHistory:
 
     def __init__(self, directory: StateDirectory, max_generations: int) -> None:
         self.generations = Generations(directory, max_generations)
+        self.held = HeldEdits(directory)
         self.current: Generation | None = None  # the running one
         self._directory = directory
-        self._last: tuple[LoadedConfig, float] | None = None
+        self._last: tuple[LoadedConfig, float, int] | None = None
 
-    async def save(self, loaded: LoadedConfig, applied_at: float) -> None:
-        """Save the configuration that runs now."""
-        self._last = loaded, applied_at
+    async def save(self, loaded: LoadedConfig, applied_at: float, fallback: int = 0) -> None:
+        """Save the configuration that runs now. While it is on trial, a start runs generation `fallback`."""
+        self._last = loaded, applied_at, fallback
         if self._directory and loaded.config is not None:
-            add = partial(self._add_as_current, loaded, loaded.config, applied_at)
+            add = partial(self._add_as_current, loaded, loaded.config, applied_at, fallback)
             await disk.start(self._directory.path, add, key=self).wait_async()
 
-    def _add_as_current(self, loaded: LoadedConfig, config: Config, applied_at: float) -> None:
+    def _add_as_current(self, loaded: LoadedConfig, config: Config, applied_at: float, fallback: int) -> None:
         """Run as one job, so that the number of the generation never comes from a listing that has failed."""
         with log.guard("the configuration history"):
+            self.generations.set_pin(self._pin_for(loaded, fallback))
             self.current = self._add(loaded, config, applied_at)
 
     async def mark_failed(self, generation: Generation) -> None:
@@ -120,10 +146,14 @@ class ConfigHistory:
         if self.current is None and self._last is not None:
             await self.save(*self._last)
 
+    def _pin_for(self, loaded: LoadedConfig, fallback: int) -> Pin | None:
+        if fallback:
+            return Pin(fallback, _pin_digest(loaded.capture, self._directory.path, {}))
+        if loaded.instead_of is not None and loaded.pinned:
+            return Pin(loaded.generation, _pin_digest(loaded.instead_of.capture, self._directory.path, {}))
+        return None
+
     def _add(self, loaded: LoadedConfig, config: Config, applied_at: float) -> Generation | None:
-        files = loaded.instead_of
-        digest = _pin_digest(files.capture, self._directory.path, {}) if files and loaded.pinned else ""
-        self.generations.set_pin(Pin(loaded.generation, digest) if digest else None)
         services = config.virtual_servers
         servers = sum(len(vs.real_servers) for vs in services)
         return self.generations.add(loaded.capture, applied_at, len(services), servers, loaded.origin)

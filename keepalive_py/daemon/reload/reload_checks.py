@@ -82,6 +82,7 @@ class HostFacts:
     losses: tuple[str, ...] = ()
     closures: tuple[str, ...] = ()
     deviations: tuple[str, ...] = ()
+    needs_restart: bool = False  # a new process would not have the obstacle
 
 
 class Reason(NamedTuple):
@@ -102,6 +103,8 @@ class Verdict:
     reasons: tuple[Reason, ...] = ()
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
+    needs_restart: bool = False  # a new process could run it
+    is_confirmed: bool = False  # an operator has accepted the reasons, and only the restart is missing
 
 
 def judge(
@@ -110,13 +113,14 @@ def judge(
     new: LoadedConfig,
     facts: HostFacts | None = None,
     *,
+    objections: Sequence[Reason] = (),
     is_confirmed: bool = False,
     shown: Collection[Reason] | None = None,
     is_start: bool = False,
 ) -> Verdict:
     """Tell whether `new` may replace `running`. If nothing runs, each loss is new. With `is_start` a new
     process will run it, so that any setting can change. `shown` are the reasons of the last refusal, which
-    limit what `is_confirmed` accepts; None if there was none."""
+    limit what `is_confirmed` accepts; None if there was none. `objections` are earlier verdicts."""
     if running is None or running.config is None:
         running, is_start = LoadedConfig(Config(), ()), True
     old, facts = running.config or Config(), facts or HostFacts()
@@ -130,7 +134,7 @@ def judge(
     ]
     if facts.obstacle:
         obstacles.append(Reason(facts.obstacle))
-    losses = []
+    losses = list(objections)
     path = old.global_defs.reload_check_config
     if path is not None and new.exit_status_of_test and not is_start:
         losses.append(Reason(f"New config failed validation, see {path} for details", new.capture.digest))
@@ -141,10 +145,18 @@ def judge(
     pending = None if has_run else removal_limit_exceeded(options, running, new)
     removals = [] if pending is None else [Reason(str(pending), pending.digest)]
     reasons = (*obstacles, *losses, *removals)
+    has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
     if obstacles:
         remedy = "mend the cause, and reload" if facts.obstacle else ""
-        return Verdict(_in_one_line(reasons), remedy, reasons=reasons, is_final=True)
-    if not reasons or (is_confirmed and (shown is None or set(reasons) <= set(shown))):
+        return Verdict(
+            _in_one_line(reasons),
+            remedy,
+            reasons=reasons,
+            is_final=True,
+            needs_restart=facts.needs_restart or not facts.obstacle,
+            is_confirmed=has_consent,
+        )
+    if not reasons or has_consent:
         return Verdict(reasons=reasons)
     if not losses:
         refusal = f"{pending}: apply it with `keepalive-ctl reload --confirm`"

@@ -1,44 +1,43 @@
-"""Reloads: load the configuration again, check it, apply it, and go back if the kernel refuses it."""
+"""The steps of a reload: load a configuration, judge it, apply it, go back. `life_cycle` has their order."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.tools.diff import Change, diff
-from keepalive_py.config.tools.render import as_json
+from keepalive_py.control.reloads import ReloadRequest, Standing
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.edits import WrittenFiles, without_other_edits
 from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
 from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
-from keepalive_py.daemon.reload.preview import MAX_SHOWN
 from keepalive_py.daemon.reload.reload_checks import (
-    CONFIRM,
     HostFacts,
-    PendingReload,
     Reason,
     Verdict,
     judge,
-    new_warnings,
-    start_obstacle,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status import dump
-from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
+from keepalive_py.sources.files import content_of
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import disk, log, log_setup
-from keepalive_py.system.conditions import Condition, evidence_of, unwritten
+from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.gc_control import loading_config
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.pacing import ProcessorClock
@@ -49,55 +48,14 @@ if TYPE_CHECKING:
     from keepalive_py.daemon.live_pools import LivePools
     from keepalive_py.dataplane.writer import TableWriter
 
-__all__ = ["RejectedReload", "Reloader"]
+__all__ = ["MAX_LOGGED", "Reloader"]
 
-UNDONE: Final = "the kernel refused a step, all of it is undone"
-TRY_AGAIN: Final = "the files still have the edit: correct it, and try it again"
+OTHER_EDITS: Final = "the cluster has changed the shared file, and edits of other files wait for a reload"
 MAX_LOGGED: Final = 20  # changes of a reload in the log
 
 
-@dataclass(frozen=True, slots=True)
-class RejectedReload:
-    """A configuration that does not run. `pending`: it only waits for confirmation."""
-
-    at: float
-    why: str
-    digest: str
-    diagnostics: tuple[dict[str, Any], ...]
-    pending: PendingReload | None = None
-    remedy: str = ""
-    reasons: tuple[Reason, ...] = ()  # what a confirmation may accept
-    is_undone: bool = False  # because the kernel refused a step; a confirmation applies it without an undo
-
-    @classmethod
-    def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
-        mistakes = [*loaded.losses, *(each for each in loaded.errors if not each.is_loss)]
-        diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
-        return cls(
-            time.time(),
-            verdict.refusal,
-            loaded.capture.digest,
-            diagnostics,
-            verdict.pending,
-            verdict.remedy,
-            verdict.reasons,
-            verdict.is_undone,
-        )
-
-    def as_json(self) -> dict[str, Any]:
-        return {
-            "at": round(self.at, 3),
-            "why": self.why,
-            "remedy": self.remedy,
-            "reasons": [reason.text for reason in self.reasons],
-            "digest": self.digest,
-            "diagnostics": list(self.diagnostics),
-        }
-
-
 class Reloader:
-    """Owns the running configuration and its reloads. `run` serves the requests one after the other;
-    `requested` set during a reload causes another one. `grow_for` adds the parts that a file needs."""
+    """Owns the running configuration. `grow_for` adds the parts that a file needs."""
 
     def __init__(
         self,
@@ -109,7 +67,6 @@ class Reloader:
         load: Load,
         credentials: ScriptCredentials,
         systemd: ServiceNotifier,
-        requested: asyncio.Event,
         flag_file: str,
     ) -> None:
         self.options = options
@@ -119,12 +76,7 @@ class Reloader:
         self.applied_at = time.time()
         self.changes: tuple[str, ...] = ()  # of the last reload
         self.verified: bool | None = None  # whether the table was as desired after it; None: not read
-        self.rejected: RejectedReload | None = None  # the last one, until a reload succeeds
         self.is_reloading = False
-        self.next_generation = 0  # load this generation instead of the files
-        self.is_confirmed = False  # the next reload accepts the reasons of the last refusal
-        self.waived: tuple[Reason, ...] = ()  # by a confirmation of the last reload
-        self.warnings: list[str] = []  # that were new at the last reload
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
         self._live_pools: LivePools | None = None
@@ -137,24 +89,10 @@ class Reloader:
         self._credentials = credentials
         self._systemd = systemd
         self._flag_file = flag_file
-        self._requested = requested
-        self._waiting: list[asyncio.Future[None]] = []
         self._outputs = OutputFiles()
         self._log_file = Condition()
-        self._left_out = LeftOut(running, self._complete)
+        self.left_out = LeftOut(running, self._complete)
         self.other_work = ProcessorClock()  # stands still during reloads
-        files = running.loaded.instead_of
-        if files is not None and not running.loaded.pinned:
-            remedy = "" if start_obstacle(options, files) else CONFIRM
-            reasons = judge(options, running.loaded, files, is_start=True).reasons
-            self.rejected = RejectedReload.create(files, Verdict(running.loaded.why, remedy, reasons=reasons))
-
-    def wait_reloaded(self) -> asyncio.Future[None]:
-        """Request a reload. Returns a future that is done after it."""
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(done)
-        self._requested.set()
-        return done
 
     def use(self, components: Components, balancer: LoadBalancer, live_pools: LivePools) -> None:
         """Continue with all parts of the daemon."""
@@ -162,16 +100,12 @@ class Reloader:
         self._live_pools = live_pools
         balancer.statistics.reloads += self._reloads
 
-    async def run(self) -> None:
-        self._left_out.start()
-        try:
-            while True:
-                await self._requested.wait()
-                async with self.lock:
-                    with self.other_work.stopped():
-                        await self._serve_reload()
-        finally:
-            await self._left_out.close()
+    @contextlib.asynccontextmanager
+    async def changing(self) -> AsyncIterator[None]:
+        """Hold `lock` for steps of a reload."""
+        async with self.lock:
+            with self.other_work.stopped():
+                yield
 
     async def _complete(self, before: LoadedConfig, after: LoadedConfig) -> None:
         """Run the same configuration with scripts or keys that it lacked. Raises KeepaliveError."""
@@ -187,39 +121,17 @@ class Reloader:
             finally:
                 self.is_reloading = False
 
-    async def _serve_reload(self) -> None:
-        self._requested.clear()
-        waiting, self._waiting = self._waiting, []
-        self.is_reloading = True
-        self._systemd.reloading()
-        log.info("Reloading ...")
-        try:
-            await self.reload()
-        except Exception as error:  # the boundary: a bug must not end the load balancer
-            log.hold_failure("reload", error)
-            self.rejected = RejectedReload.create(
-                LoadedConfig(None, ()), Verdict("internal error, see the log")
-            )
-            self._systemd.ready("reload failed: internal error")
-        else:
-            if self.rejected is None:
-                log.end_failure("reload")
-        finally:
-            self.is_reloading = False
-            for done in waiting:
-                if not done.done():
-                    done.set_result(None)
-
     async def on_started(self) -> None:
         """Report and save the first configuration."""
         self._report_running()
         self._watch.start(self.running.loaded)
-        await self._save(self.running.loaded)
+        await self.save()
 
-    async def _save(self, loaded: LoadedConfig) -> None:
+    async def save(self, fallback: int = 0) -> None:
+        """Save the running configuration. While it is on trial, a start runs the generation `fallback`."""
         if self._balancer is not None:
             await self._balancer.save_owned(self.running.config)
-        await self.history.save(loaded, self.applied_at)
+        await self.history.save(self.running.loaded, self.applied_at, fallback)
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         """Change the pools of the running configuration, and return those that it refuses, with the reason.
@@ -260,71 +172,102 @@ class Reloader:
 
     # ------------------------------------------------------------ reload
 
-    async def reload(self) -> None:
-        """Load the configuration, and apply it unless it is rejected or must be confirmed first."""
-        is_confirmed, self.is_confirmed = self.is_confirmed, False
+    async def read(self, request: ReloadRequest) -> LoadedConfig:
+        """Begin a reload, and return what it asks for. Raises DiskStalled, ProgramReplaced."""
+        self._systemd.reloading()
+        log.info("Reloading ...")
         self._watch.on_read_start()
-        try:
-            loaded = await self.load()
-        except ProgramReplaced as error:
-            self._reject(LoadedConfig(None, ()), Verdict(str(error)))
-            return
-        except disk.DiskStalled as error:
-            self._reject(LoadedConfig(None, ()), Verdict(evidence_of(error), "mend the disk, and reload"))
-            return
+        loaded = await self.load(request)
         self._watch.on_read(loaded, self.running.loaded)
-        last, digest = self.rejected, loaded.capture.digest
-        shown = None if last is None else last.reasons
-        verdict = await self.verdict(loaded, is_confirmed=is_confirmed, shown=shown)
         path = self.running.config.global_defs.reload_check_config
         if path is not None and loaded.config is not None and loaded.exit_status_of_test:
             self._outputs.write_diagnostics(path, loaded)
-        if verdict.refusal:
-            log.log_diagnostics(() if verdict.pending else loaded.errors)
-            await self.components.reread_files()
-            self._reject(loaded, verdict)
-        else:
-            log.log_diagnostics(loaded.diagnostics)
-            for remark in loaded.remarks:
-                log.event(remark)
-            self.waived = verdict.reasons
-            for reason in self.waived[:MAX_LOGGED]:
-                log.event(f"Reload: accepted by the confirmation: {reason.text}")
-            was_undone = last is not None and last.digest == digest and last.is_undone
-            await self._apply(loaded, may_undo=self.options.rollback and not (is_confirmed and was_undone))
+        return loaded
 
-    async def load(self) -> LoadedConfig:
+    async def load(self, request: ReloadRequest) -> LoadedConfig:
         """Load the next configuration in a thread, so that probes go on. Raises DiskStalled."""
         name = self.running.config.global_defs.reload_file
         with self._outputs.flag_file(None if name is None else name or self._flag_file), loading_config():
-            return await disk.run_reader(self._load)
-
-    def _load(self) -> LoadedConfig:
-        return self.with_offered_pools(self._load_texts())
+            return await disk.run_reader(lambda: self.with_offered_pools(self._load_texts(request)))
 
     def with_offered_pools(self, loaded: LoadedConfig) -> LoadedConfig:
         if self._pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
             return loaded
         return with_pools(self.options, loaded, self.load_config, self._pools)
 
-    def _load_texts(self) -> LoadedConfig:
-        number, self.next_generation = self.next_generation, 0
+    async def with_present_pools(self, loaded: LoadedConfig) -> LoadedConfig:
+        """Return a configuration that was loaded earlier, with the servers that are registered now."""
+        try:
+            return await disk.run_reader(lambda: self.with_offered_pools(loaded))
+        except disk.DiskStalled:
+            return loaded  # going back matters more than today's registered servers
+
+    def _load_texts(self, request: ReloadRequest) -> LoadedConfig:
         files = self.load_config(self.options, known=self.running.loaded.known or KnownBlocks())
-        if not number:
-            return files
+        if request.generation:
+            return self._load_generation(request.generation, files)
+        if request.shared is not None and request.standing is not Standing.NEW:
+            return self._load_only(request.shared.path, files)
+        return files
+
+    def _load_generation(self, number: int, files: LoadedConfig) -> LoadedConfig:
         why = f"an operator went back to generation {number}"
         older = load_generation(self.options, self.history.generations, number, files, why, self.load_config)
         if older is None:
             return replace(files, config=None, why=f"generation {number} is gone or damaged")
         return replace(older, pinned=True)
 
+    def _load_only(self, path: str, files: LoadedConfig) -> LoadedConfig:
+        """Return the running configuration with the present text of one file. That text gets no trial, so an
+        edit of another file must not come with it, and a mistake there must not keep it out."""
+        running, state = self.running.loaded, self.history.generations.directory.path
+        names = self.names_of(path, files)
+        edit = WrittenFiles(files.capture, state).edit_since(WrittenFiles(running.capture, state))
+        if names.issuperset(edit):
+            return files
+        capture = files.capture
+        if not names:  # a mistake in an earlier file has ended the reading
+            names = self.names_of(path, running) & running.capture.texts.keys()
+            if not names:
+                return files
+            with disk.using(path):
+                capture = replace(capture, texts={**capture.texts, **dict.fromkeys(names, content_of(path))})
+        snapshot = without_other_edits(capture, running.capture, names, state)
+        loaded = self.load_config(self.options, snapshot, running.known or KnownBlocks())
+        if loaded.capture.digest == files.capture.digest:
+            return files
+        if loaded.config is None:
+            return loaded
+        watched = tuple(dict.fromkeys((*files.watched, *loaded.watched)))
+        return replace(loaded, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
+
+    def names_of(self, path: str, loaded: LoadedConfig) -> set[str]:
+        """Return the names by which a configuration has read a file, also through links. Blocks."""
+        written = WrittenFiles(loaded.capture, self.history.generations.directory.path)
+        with disk.using(path):
+            target = os.path.realpath(path)
+            return {name for name in written.texts if os.path.realpath(name) == target}
+
     async def verdict(
-        self, loaded: LoadedConfig, *, is_confirmed: bool = False, shown: Collection[Reason] | None = None
+        self,
+        loaded: LoadedConfig,
+        *,
+        objections: Sequence[Reason] = (),
+        is_confirmed: bool = False,
+        shown: Collection[Reason] | None = None,
+        limits_removals: bool = True,
     ) -> Verdict:
         """Judge a configuration; the caller holds `lock`. The components try out users' code, so they get
         only one that could run, at least after a confirmation."""
+        options = self.options if limits_removals else replace(self.options, max_removals=None)
         ask = partial(
-            judge, self.options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
+            judge,
+            options,
+            self.running.loaded,
+            loaded,
+            objections=objections,
+            is_confirmed=is_confirmed,
+            shown=shown,
         )
         verdict = await asyncio.to_thread(ask)
         if loaded.config is None or verdict.is_final:
@@ -336,74 +279,42 @@ class Reloader:
         try:
             await self._grow_for(config)
         except KeepaliveError as error:
-            return HostFacts(obstacle=str(error))
+            return HostFacts(obstacle=str(error), needs_restart=isinstance(error, ProgramReplaced))
         if obstacle := await self.components.reload_obstacle(config):
-            return HostFacts(obstacle=obstacle)
+            return HostFacts(obstacle=obstacle, needs_restart=obstacle == str(ProgramReplaced()))
         return HostFacts(
             losses=await self.components.reload_losses(config),
             closures=await self.components.reload_closures(config),
             deviations=await self.components.reload_deviations(config),
         )
 
-    def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
-        why, pending = verdict.refusal, verdict.pending
-        kind, text = "reload_refused", "Reload refused"
-        if pending is not None:
-            kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
-        line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
-        log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
-        self.rejected = RejectedReload.create(loaded, verdict)
-        self._systemd.ready(f"{text.lower()}: {why}")
-        self._event_log.record(kind, f"{text}: {why}", reason="configuration")
-
-    async def _apply(self, loaded: LoadedConfig, *, may_undo: bool) -> None:
-        previous, applied_before = self.running.loaded, self.applied_at
+    async def apply(self, loaded: LoadedConfig) -> str:
+        """Run a configuration, and return the first step that the kernel has refused for it, or ""."""
         writer = self._balancer.writer if self._balancer else None
         known_errors = set(writer.step_error_log.logged) if writer else set()
         self.verified = None
         await self._log_changes(loaded)
         await self.activate(loaded)
-        if may_undo and writer and (why := writer.step_error_log.first_new(known_errors)):
-            await self.activate(previous)
-            self.applied_at = applied_before
-            self._reject(loaded, Verdict(f"{UNDONE}: {why}", CONFIRM, reasons=self.waived, is_undone=True))
-            await self._save(previous)
-            return
-        self.verified = await _verify_table(writer) if writer and self.options.rollback else None
-        self.rejected, self.warnings = None, new_warnings(previous, loaded)
-        await self._save(loaded)
-        log.info("Reload complete")
-        self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
+        return writer.step_error_log.first_new(known_errors) if writer else ""
 
-    async def go_back(self, previous: LoadedConfig, generation: int, failure: str) -> None:
-        """Run `previous` again, because the running configuration has failed its trial. The files stay for
-        the operator. While they do not change, a start also runs `generation` in their place."""
-        async with self.lock:
-            self.is_reloading = True
-            try:
-                failed = self.running.loaded
-                failed_generation = self.history.current
-                files = failed.instead_of or failed
-                try:
-                    loaded = await disk.run_reader(lambda: self.with_offered_pools(previous))
-                except disk.DiskStalled:
-                    loaded = previous  # going back matters more than today's registered servers
-                loaded = replace(
-                    loaded,
-                    generation=generation,
-                    instead_of=files,
-                    why="they have failed their trial",
-                    pinned=bool(generation),
-                )
-                await self._log_changes(loaded)
-                await self.activate(loaded)
-                refusal = f"its trial has failed, and it is undone: {failure}"
-                self._reject(files, Verdict(refusal, TRY_AGAIN, reasons=self.waived))
-                await self._save(loaded)
-                if failed_generation is not None and failed_generation.number != generation:
-                    await self.history.mark_failed(failed_generation)
-            finally:
-                self.is_reloading = False
+    async def verify(self) -> None:
+        if self._balancer is not None and self.options.rollback:
+            self.verified = await _verify_table(self._balancer.writer)
+
+    async def go_back(self, previous: LoadedConfig, applied_at: float | None = None) -> None:
+        """Run a configuration again, from memory and without a verdict. The files stay as they are."""
+        await self.apply(await self.with_present_pools(previous))
+        self.applied_at = applied_at or self.applied_at
+        await self.save()
+
+    async def reread_files(self) -> None:
+        """Do what a reload does apart from the configuration, which is refused."""
+        self._reopen_log()
+        await self.components.reread_files()
+
+    def _reopen_log(self) -> None:
+        if path := self.options.log_file:
+            self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
 
     async def _log_changes(self, loaded: LoadedConfig) -> None:
         previous, config = self.running.written, loaded.config
@@ -419,8 +330,7 @@ class Reloader:
         """Make `loaded` the running configuration. Returns when the table is as desired, or was refused."""
         config = await self._with_servers(loaded, is_reload=True)
         self._credentials.replace(loaded.policy)
-        if path := self.options.log_file:
-            self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
+        self._reopen_log()
         await self._reconfigure(loaded, config, is_pool_change=False)
         self._report_running()
 
@@ -443,10 +353,29 @@ class Reloader:
             await self.components.configure(self.running.config)
         await self._event_log.write_down()
 
+    # ------------------------------------------------------------ reports
+
+    def report_complete(self) -> None:
+        log.info("Reload complete")
+        self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
+
+    def report_refusal(self, verdict: Verdict) -> None:
+        why, pending = verdict.refusal, verdict.pending
+        kind, text = "reload_refused", "Reload refused"
+        if pending is not None:
+            kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
+        line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
+        log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
+        self._systemd.ready(f"{text.lower()}: {why}")
+        self._event_log.record(kind, f"{text}: {why}", reason="configuration")
+
+    def report_internal_error(self) -> None:
+        self._systemd.ready("reload failed: internal error")
+
     def _report_running(self) -> None:
         """Say which configuration runs: to the log, to systemd, and in the files that it asks for."""
         config, loaded = self.running.written, self.running.loaded
-        self._left_out.on_configured()
+        self.left_out.on_configured()
         with log.guard("config_save_dir"):
             self._outputs.on_configured(config)
         if self.options.dump_config:
@@ -455,7 +384,7 @@ class Reloader:
                     log.info(line)
         if not config.virtual_servers and not config.vrrp_instances:
             log.event("There is no virtual server in the configuration: nothing to do")
-        instead = f"; generation {loaded.generation}, not the files" if loaded.instead_of else ""
+        instead = f"; generation {loaded.generation}, not the files" if loaded.generation else ""
         self._systemd.ready(self.running.summary() + instead)
 
 

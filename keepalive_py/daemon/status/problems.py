@@ -9,6 +9,7 @@ from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.dataplane.step_errors import service_of
@@ -30,9 +31,10 @@ MAX_LAG: Final = 1.0  # seconds
 class BalancerProblems(Component):
     name = "balancer"
 
-    def __init__(self, balancer: LoadBalancer, reloader: Reloader) -> None:
+    def __init__(self, balancer: LoadBalancer, reloader: Reloader, life_cycle: LifeCycle) -> None:
         self._balancer = balancer
         self._reloader = reloader
+        self._life_cycle = life_cycle
 
     def problems(self) -> Iterator[Problem]:
         writer = self._balancer.writer
@@ -125,7 +127,7 @@ class BalancerProblems(Component):
                 yield Problem("config_missing", what, path, remedy=remedy)
 
     def _configuration(self) -> Iterator[Problem]:
-        rejected = self._reloader.rejected
+        rejected = self._life_cycle.rejected
         if rejected is not None and rejected.pending is not None:
             what = "the last reload waits for confirmation"
             yield Problem("reload_pending", what, "", rejected.why, "see keepalive-ctl config status")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from itertools import islice
 from typing import Final
 
 from keepalive_py.config.model import CheckConfig
-from keepalive_py.control.backend import TrialResult
+from keepalive_py.control.reloads import Effect, TrialResult
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.trial.counts import DescribeLimits, ServiceCounts
@@ -60,7 +60,7 @@ class TrialParts:
 
 
 class NodeTrial:
-    """Implements `control.backend.ChangeTrial`. `daemon.trial.judge` has the rules."""
+    """Implements `control.reloads.ChangeTrial`. `daemon.trial.judge` has the rules."""
 
     def __init__(self, parts: TrialParts) -> None:
         self._parts = parts
@@ -71,9 +71,7 @@ class NodeTrial:
         self._elections = Elections()
         self._began_at = parts.balancer.engine.clock()
         # The node before the change, which `begin` fills in:
-        self._previous = parts.reloader.running.loaded
         self._old_written = parts.reloader.running.written
-        self._generation = 0
         self._old_services = ConfiguredServices(replace(parts.reloader.running.config, virtual_servers=()))
         self._old_traffic = Traffic(parts.balancer.writer.dataplane.name)
         self._old_checks: dict[CheckerState, CheckConfig] = {}
@@ -89,10 +87,7 @@ class NodeTrial:
     async def begin(self, had_quorum: Collection[str] = ()) -> None:
         await self._wait_for_first_checks()
         async with self._reloader.lock:
-            self._previous = self._reloader.running.loaded
             self._old_written = self._reloader.running.written
-            generation = self._reloader.history.current
-            self._generation = generation.number if generation is not None else 0
             self._old_services = await asyncio.to_thread(ConfiguredServices, self._reloader.running.config)
             self._services = self._old_services
             self._old_checks = self._checks.settings()
@@ -139,7 +134,7 @@ class NodeTrial:
         affected = islice(ConfiguredServices(old.with_own_members(config)).affected_since(old), MAX_PROBED)
         return [(key, endpoint) for key, endpoint in affected if endpoint in old.servers.get(key, ())]
 
-    async def watch(self, seconds: float) -> TrialResult:
+    async def watch(self, seconds: float, accepted: Collection[Effect] = ()) -> TrialResult:
         loop = asyncio.get_running_loop()
         began = loop.time()
         traffic = Traffic(self._balancer.writer.dataplane.name, self._old_traffic.answering)
@@ -153,6 +148,7 @@ class NodeTrial:
                 probing = [task for task in probing if not task.done()]
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
                 after = await self._look(reader, traffic, look_began - began, starts_checks=not readers)
+                after = replace(after, expected_problems=(*after.expected_problems, *accepted))
                 after = self._after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
                 readers = readers or self._start_readers(traffic)
                 judgement = await asyncio.to_thread(judge_change, self._before, after)
@@ -255,9 +251,9 @@ class NodeTrial:
             lines.append(f"only {MAX_PROBED} of {len(self._changes.affected)} real servers were probed")
         return lines
 
-    async def undo(self, failure: str) -> None:
+    async def undo(self, go_back: Callable[[], Awaitable[None]]) -> None:
         settings = self._checks.settings()
-        await self._reloader.go_back(self._previous, self._generation, failure)
+        await go_back()
         self._parts.forget_withdrawals(self._began_at)
         await self._checks.start(settings)  # a server that a wrong check has taken down returns at once
 
@@ -284,8 +280,10 @@ def _result_of(judgement: Judgement, *limits: str) -> TrialResult:
     if judgement.failures:
         causes = [f"{problem}: {problem.remedy}" for problem in judgement.failures]
         lines = dict.fromkeys(map(_expecting_line, judgement.failures[:MAX_REPORTED]))
-        consent = f"If this is meant, add {' and '.join(lines)} to global_defs"
-        return TrialResult(failure=". ".join((*_first_lines(causes), consent)))
+        consent = f"If this is meant, repeat with `--accept`, or add {' and '.join(lines)} to global_defs"
+        shown = judgement.failures[:MAX_REPORTED]
+        effects = tuple((problem.kind, place) for problem in shown for place in sorted(problem.all_places))
+        return TrialResult(failure=". ".join((*_first_lines(causes), consent)), effects=effects)
     return TrialResult(unverified=(*_first_lines(list(map(str, judgement.unverified))), *limits))
 
 

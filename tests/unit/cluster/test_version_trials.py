@@ -1,5 +1,6 @@
 """What a node saves and restores around the trial of a version. tests/cluster has real daemons and etcd."""
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -7,8 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keepalive_py.cluster.local_version import LocalVersion
+from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import MAX_ATTEMPTS, Trials
 from keepalive_py.cluster.versions import Version
+from keepalive_py.control.backend import ReloadState
+from keepalive_py.control.reloads import Reload, TrialResult
 from keepalive_py.system.state_directory import StateDirectory
 
 
@@ -17,20 +21,20 @@ class Crash(Exception):
 
 
 class Node:
-    """Takes the place of the file and the daemon. The text b"bad" fails its trial, and b"crash" ends it."""
+    """Takes the place of the life cycle. The text b"bad" fails its trial, and b"crash" ends it."""
 
     def __init__(self, directory):
+        self._path = directory / "shared.conf"
         self.file = b"one"
         self.running = b"one"
-        self.error = None
+        self.meanwhile = lambda: None
         self._directory = directory
 
     async def start(self):
-        self.is_in_use = False
         self.local = LocalVersion(StateDirectory(str(self._directory)), "web")
         await self.local.load()
-        block = SimpleNamespace(config_file="/etc/shared.conf", settle_time=0)
-        self.trials = Trials(block, "here", self, self.local)
+        block = SimpleNamespace(config_file=str(self._path), settle_time=0)
+        self.trials = Trials(block, "here", FileSwitch(self), self.local)
         await self.trials.resume()
 
     async def take(self, number, content, publisher="other"):
@@ -44,33 +48,36 @@ class Node:
         numbers = [version and version.number for version in (self.local.running, self.local.failed)]
         return (self.file, self.running, *numbers)
 
-    def read(self, _path):
-        return self.file
+    def reload_state(self):
+        return ReloadState(generation=1)
 
-    def generation(self):
-        return 1
+    async def runs_text(self, _path, content):
+        return content == self.running
 
-    async def prepare(self, _path, content, _before):
-        if self.error:
-            raise self.error
-        self._before_trial = self.running
-        self.file = content
-        return []
+    def submit(self, request):
+        reload = Reload(request)
+        reload.outcome = asyncio.ensure_future(self._serve(request))
+        return reload
 
-    async def apply(self, _seconds):
-        self.running = self.file
-        if self.file == b"crash":
+    async def _serve(self, request):
+        if not await request.shared.install():
+            return TrialResult()
+        text = self.file
+        self.meanwhile()
+        if text == b"bad":
+            return TrialResult("clients fail")
+        self.running = text  # also after a crash, as with an earlier release
+        if text == b"crash":
             raise Crash
-        return SimpleNamespace(
-            failure="clients fail" if self.file == b"bad" else "", unverified=["a service"]
-        )
+        return TrialResult(unverified=("a service",))
 
-    async def revert(self, _failure):
-        self.running = self._before_trial
+    @property
+    def file(self):
+        return self._path.read_bytes()
 
-    async def undo(self, _path, previous, _generation):
-        self.file = previous
-        self.running = previous
+    @file.setter
+    def file(self, content):
+        self._path.write_bytes(content)
 
 
 @pytest.fixture
@@ -118,11 +125,16 @@ async def test_a_node_that_joins_goes_back_to_its_own_file(tmp_path):
     assert (node.state(), node.copies(), node.local.edit) == ((b"one", b"one", None, 5), [b"one"], "")
 
 
-async def test_a_file_that_cannot_be_written_fails_the_version(node):
-    node.error = OSError(30, "Read-only file system")
-    await node.take(2, b"two")
-    assert node.state() == (b"one", b"one", 1, 2)
-    assert node.local.failed.failure == "/etc/shared.conf: Read-only file system"
+async def test_an_edit_during_a_failing_trial_stays_in_the_file(node):
+    node.meanwhile = lambda: setattr(node, "file", b"mine")
+    await node.take(2, b"bad")
+    assert node.state() == (b"mine", b"one", 1, 2)
+
+
+async def test_a_failed_version_leaves_the_text_that_an_operator_has_reloaded(node):
+    node.file = node.running = b"mine"
+    await node.take(2, b"bad")
+    assert node.state() == (b"mine", b"mine", 1, 2)
 
 
 async def test_a_version_that_ends_the_daemon_gets_three_trials(node):
@@ -167,7 +179,7 @@ async def test_an_earlier_failure_does_not_judge_an_interrupted_trial(node):
 
 
 async def test_an_undo_that_was_interrupted_is_finished_without_another_trial(node, monkeypatch):
-    monkeypatch.setattr(node, "revert", AsyncMock(side_effect=Crash))
+    monkeypatch.setattr(node.trials, "_restore_file", AsyncMock(side_effect=Crash))
     with pytest.raises(Crash):
         await node.take(2, b"bad")
     await node.start()
@@ -175,9 +187,11 @@ async def test_an_undo_that_was_interrupted_is_finished_without_another_trial(no
 
 
 async def test_a_trial_that_this_daemon_still_runs_is_not_undone(node):
-    await crash(node, 2)
+    taking = asyncio.create_task(node.take(2, b"two"))
+    node.meanwhile = taking.cancel  # as by a change of the `cluster` block
+    await asyncio.wait([taking])
     await node.trials.resume()
-    assert node.file == b"crash"
+    assert node.state() == (b"two", b"two", 2, None)
 
 
 @pytest.mark.parametrize(("publisher", "copies"), [("here", [b"crash"]), ("other", []), ("another", [])])

@@ -116,7 +116,7 @@ class OneConfiguration:
     async def apply(self, *, confirm: bool) -> dict[str, Any]:
         return {}
 
-    async def try_files(self, seconds: float, *, confirm: bool) -> dict[str, Any]:
+    async def try_files(self, seconds: float, *, confirm: bool, accept: bool) -> dict[str, Any]:
         return {}
 
     async def rollback(self, number: int) -> dict[str, Any]:

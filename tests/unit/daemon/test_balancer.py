@@ -13,6 +13,7 @@ from pathlib import Path
 
 from daemon_rig import REFUSED, Start, config_of, virtual_server
 
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
 from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane import MemoryDataplane
@@ -194,10 +195,12 @@ async def test_what_the_kernel_refused_is_refused_the_second_time_too(start: Sta
     rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(A).replace("lb_algo rr", "lb_algo sh"))
     step = "edit service TCP 10.0.0.1:80 scheduler sh: No such file or directory"
     for _ in range(2):
-        reloader.rejected = None
-        await reloader.reload()
-        assert reloader.rejected is not None
-        assert reloader.rejected.why == f"the kernel refused a step, all of it is undone: {step}"
+        rig.runtime.life_cycle.rejected = None
+        await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+        assert rig.runtime.life_cycle.rejected is not None
+        assert (
+            rig.runtime.life_cycle.rejected.why == f"the kernel refused a step, all of it is undone: {step}"
+        )
     assert rig.balancer.writer.step_error_log.logged == {}
 
 
@@ -474,8 +477,8 @@ async def test_an_old_refusal_does_not_undo_a_reload(start, tmp_path):
     reloader = rig.runtime.reloader
     reloader.options = replace(reloader.options, rollback=True)
     rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(A) + virtual_server(B, address="10.0.0.2"))
-    await reloader.reload()
-    assert (reloader.rejected, list(await rig.table())) == (None, ["TCP 10.0.0.2:80"])
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+    assert (rig.runtime.life_cycle.rejected, list(await rig.table())) == (None, ["TCP 10.0.0.2:80"])
 
 
 async def test_an_upgrade_keeps_the_table(start):
@@ -495,7 +498,7 @@ async def test_all_lines_about_a_server_carry_it_as_a_field(start, tmp_path, cap
     rig.dataplane.refuse_next(errno.ENOMEM, A)
     await rig.reads_again()
     rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(B))
-    await rig.runtime.reloader.reload()
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
     log_setup.OUTPUTS.close()
 
     lines = [json.loads(line) for line in capfd.readouterr().err.splitlines()]
@@ -512,11 +515,9 @@ async def test_a_confirmation_applies_what_was_undone(start: Start, tmp_path: Pa
     reloader = rig.runtime.reloader
     reloader.options = replace(reloader.options, rollback=True)
     rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(A).replace("lb_algo rr", "lb_algo sh"))
-    reloader.is_confirmed = True  # too early: nothing was undone yet
-    await reloader.reload()
-    assert reloader.rejected.is_undone
+    await rig.runtime.backend.config_state().apply(confirm=True)  # too early: nothing was undone yet
+    assert rig.runtime.life_cycle.rejected.is_undone
 
-    reloader.is_confirmed = True
-    await reloader.reload()
+    await rig.runtime.backend.config_state().apply(confirm=True)
 
-    assert reloader.rejected is None
+    assert rig.runtime.life_cycle.rejected is None

@@ -85,7 +85,7 @@ async def test_old_configurations_are_shown_without_passwords(
     ready = node.load()
     history = ConfigHistory(state_directory(node.options), 10)
     await history.save(ready, 0.0)
-    found = await ConfigRequests(SimpleNamespace(history=history), None).texts(1)  # type: ignore[arg-type]
+    found = await ConfigRequests(SimpleNamespace(history=history), None, None).texts(1)  # type: ignore[arg-type]
     assert found is not None
     (from_api,) = found["texts"].values()
     parser = ArgumentParser()

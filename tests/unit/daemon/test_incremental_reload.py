@@ -7,6 +7,7 @@ from pathlib import Path
 
 from daemon_rig import Rig, Start, virtual_server
 
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.net import Endpoint, Family, Protocol, parse_address
 from keepalive_py.plan.steps import DeleteDestination
 from keepalive_py.plan.table import ServiceKey
@@ -17,7 +18,7 @@ SERVERS = [f"192.0.2.{number}" for number in range(1, 5)]
 
 async def reload(rig: Rig, text: str) -> None:
     rig.runtime.set_config(Path(rig.runtime.options.config_file), text)
-    await rig.runtime.reloader.reload()
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
 
 
 async def test_unchanged_virtual_servers_keep_their_state(start: Start) -> None:

@@ -24,6 +24,7 @@ from keepalive_py.client_address.state import ModuleState
 from keepalive_py.client_address.verdict import Listener, Result, Verdict
 from keepalive_py.config.blocks.toa import ToaModule
 from keepalive_py.control.http.unix_socket import ControlSocket
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.system import log
@@ -59,7 +60,7 @@ async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
 async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
     assert "node" not in (await ask("drain", A))[1]
     rig.runtime.set_config(Path(rig.runtime.options.config_file), virtual_server(A, B, more="ha_suspend"))
-    await rig.runtime.reloader.reload()
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
     for words in (
         ("drain", A, "--for", "60s", "--reason", "new kernel; now"), ("undrain", A),
         ("weight", A, "5", "--service", "10.0.0.1:80"), ("disable", B, "--force"), ("enable", B),

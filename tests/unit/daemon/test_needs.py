@@ -5,6 +5,7 @@ import errno
 
 import pytest
 
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.needs import starts_vrrp_only
 from keepalive_py.daemon.options import Options
@@ -99,6 +100,7 @@ async def late(tmp_path):
     daemon = Late(options, loaded, paths(options, loaded.settings), ServiceNotifier({}), MemoryHost())
     await daemon.build()
     await daemon.start()
+    daemon.start_loop(daemon.life_cycle.run, "reload")
     yield daemon
     if not daemon.stopping.is_set():
         await daemon.stop()
@@ -107,18 +109,18 @@ async def late(tmp_path):
 async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_path):
     late.host.error = KernelError("read the table", errno.EPERM)
     (tmp_path / "conf").write_text(SERVICE)
-    await late.reloader.reload()
-    assert late.reloader.rejected.why.startswith("cannot open the dataplane: read the table")
+    await late.life_cycle.submit(ReloadRequest()).result()
+    assert late.life_cycle.rejected.why.startswith("cannot open the dataplane: read the table")
     assert late.running.config.virtual_servers == ()
 
     late.host.error = None
-    await late.reloader.reload()
-    assert late.reloader.rejected is None
+    await late.life_cycle.submit(ReloadRequest()).result()
+    assert late.life_cycle.rejected is None
     assert len(late.balancer.writer.mirror.present) == 1
 
 
 async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
-    await late.reloader.reload()
+    await late.life_cycle.submit(ReloadRequest()).result()
     first, second = (asyncio.create_task(late.require()) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()

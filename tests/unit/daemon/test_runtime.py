@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from daemon_rig import Start, config_of, virtual_server
 
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.output_files import OutputFiles
@@ -81,9 +81,9 @@ async def test_a_preview_says_what_a_reload_would(start: Start, tmp_path: Path) 
     for text in ("instance blue\n" + checked(tmp_path / "log"), "virtual_server 10.0.0.1 eighty {\n}\n"):
         rig.runtime.set_config(tmp_path / "lb.conf", text)
         preview = await rig.runtime.backend.config_state().preview()
-        await rig.runtime.reloader.reload()
-        assert rig.runtime.reloader.rejected is not None
-        assert preview["refused"] == rig.runtime.reloader.rejected.why != ""
+        await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+        assert rig.runtime.life_cycle.rejected is not None
+        assert preview["refused"] == rig.runtime.life_cycle.rejected.why != ""
 
 
 async def test_reload_check_config_refuses_what_minus_t_would_not_end_well_with(
@@ -92,14 +92,15 @@ async def test_reload_check_config_refuses_what_minus_t_would_not_end_well_with(
     """A warning is enough, as in keepalived."""
     log = tmp_path / "log"
     rig = await start(checked(log))
-    reloader = rig.runtime.reloader
     rig.runtime.set_config(tmp_path / "lb.conf", checked(log))
-    await reloader.reload()
-    assert reloader.rejected is None
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+    assert rig.runtime.life_cycle.rejected is None
     rig.runtime.set_config(tmp_path / "lb.conf", checked(log).replace("protocol TCP\n", ""))
-    await reloader.reload()
-    assert reloader.rejected is not None
-    assert reloader.rejected.why.startswith(f"New config failed validation, see {log} for details")
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+    assert rig.runtime.life_cycle.rejected is not None
+    assert rig.runtime.life_cycle.rejected.why.startswith(
+        f"New config failed validation, see {log} for details"
+    )
     assert "lb.conf: Line" in log.read_text()
 
 
@@ -107,10 +108,8 @@ async def test_a_mistake_of_ours_in_a_reload_is_no_success(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig = await start(GOOD)
-    monkeypatch.setattr(rig.runtime.reloader, "load", lambda: 1 / 0)
-    reloading = asyncio.create_task(rig.runtime.reloader.run())
+    monkeypatch.setattr(rig.runtime.reloader, "load", lambda _: 1 / 0)
     status = await rig.runtime.backend.config_state().apply(confirm=False)
-    reloading.cancel()
     assert (status["finished"], status["refused"]["why"]) == (True, "internal error, see the log")
 
 

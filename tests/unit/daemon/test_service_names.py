@@ -12,6 +12,7 @@ from test_live_commands import ask  # noqa: F401
 from keepalive_py.cli.commands.daemon.describe import service_address
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.diff import service_name
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.daemon.status.snapshot import location
 from keepalive_py.health.messages.names import vs_name
@@ -167,7 +168,7 @@ async def test_events_and_metrics_have_the_name_and_the_log_does_not(rig, ask):
 async def test_a_reload_renames_a_service_and_changes_nothing_else(rig, ask):
     before = await rig.table()
     rig.runtime.set_config(Path(rig.runtime.options.config_file), TEXT.replace("name shop", "name store"))
-    await rig.runtime.reloader.reload()
+    await rig.runtime.life_cycle.submit(ReloadRequest()).result()
 
     assert await rig.table() == before
     assert (await ask("services", "shop"))[1] == "no services of shop\n"

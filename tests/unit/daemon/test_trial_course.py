@@ -8,11 +8,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from strategies import loaded
 
-from keepalive_py.control.backend import TrialResult
-from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.reloads import TrialResult
 from keepalive_py.daemon.trial import traffic, trial
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
-from keepalive_py.daemon.trial.reload_trial import ReloadTrials
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.trial import NodeTrial, TrialParts
@@ -226,7 +224,6 @@ class Node:
     def __init__(self, clock):
         self.clock = clock
         self.lock = asyncio.Lock()
-        self.history = SimpleNamespace(current=SimpleNamespace(number=7))
         self.options = None
         self.go_back = AsyncMock()
         self.engine = SimpleNamespace(clock=lambda: clock.elapsed)
@@ -363,18 +360,15 @@ async def test_a_stalled_disk_leaves_out_only_the_earlier_probes(node, monkeypat
     assert node.probed == [[1, 2]]
 
 
-@pytest.mark.parametrize("generation", [7, 0])
-async def test_a_failure_ends_the_trial_at_once_and_can_be_undone(node, generation):
-    node.history.current = node.history.current if generation else None
-    previous = node.running.loaded
+async def test_a_failure_ends_the_trial_at_once_and_can_be_undone(node):
     await node.clock.advance(3)
     await node.begin(service(method="DR"))
     node.probe_result = ProbeResult(failure=Problem("server_silent", "no answer"))
     result, seconds = await node.watch(30)
     assert seconds == pytest.approx(0.2)
     assert result.failure.endswith(f'add `expected_problem handshakes_fail "{WEB}"` to global_defs')
-    await node.trial.undo("it has failed")
-    node.go_back.assert_awaited_once_with(previous, generation, "it has failed")
+    await node.trial.undo(node.go_back)
+    node.go_back.assert_awaited_once_with()
     assert node.withdrawals == [3]
 
 
@@ -402,7 +396,10 @@ async def test_ten_failures_are_shown(node, count, more):
     ]
     result, _ = await node.watch(0)
     assert result.failure.count("it fails") == result.failure.count("expected_problem") == min(count, 10)
-    assert f": . {more}If this is meant, add `expected_problem kind0` and" in result.failure
+    assert (
+        f": . {more}If this is meant, repeat with `--accept`, or add `expected_problem kind0` and"
+        in result.failure
+    )
 
 
 @pytest.mark.parametrize(("count", "named"), [(10, 10), (11, 0)])
@@ -412,44 +409,3 @@ async def test_the_line_that_allows_a_failure_names_up_to_ten_places(node, count
     node.problems = [replace(problem, where=f"place {number}") for number in range(count)]
     result, _ = await node.watch(0)
     assert result.failure.count('"place ') == named
-
-
-# ---------------------------------------------------------------- reload --trial
-
-
-@pytest.fixture
-def reload():
-    reload = SimpleNamespace(trial=AsyncMock(), is_confirmed=False, rejected=None, wait_reloaded=AsyncMock())
-    reload.trials = ReloadTrials(reload, lambda: reload.trial)
-    return reload
-
-
-@pytest.mark.parametrize(("failure", "state"), [("", "passed"), ("clients fail", "failed")])
-async def test_only_a_reload_that_fails_its_trial_is_undone(reload, failure, state):
-    reload.trial.watch.return_value = TrialResult(failure, ("a service",))
-    assert reload.trials.last_trial() is None
-    task = reload.trials.start(5, confirm=False)
-    assert reload.trials.last_trial()["state"] == "running"
-    with pytest.raises(ApiError) as refusal:
-        reload.trials.start(5, confirm=True)
-    await task
-    assert (refusal.value.status, reload.is_confirmed, reload.trial.undo.called) == (
-        409,
-        False,
-        bool(failure),
-    )
-    assert reload.trials.last_trial() == {"state": state, "failure": failure, "unverified": ["a service"]}
-
-
-async def test_a_refused_reload_is_not_watched(reload):
-    reload.rejected = SimpleNamespace(why="a typing error")
-    await reload.trials.start(5, confirm=True)
-    assert (reload.is_confirmed, reload.trial.watch.called) == (True, False)
-    assert reload.trials.last_trial()["failure"] == "reload refused: a typing error"
-
-
-async def test_a_trial_that_is_cut_short_has_not_passed(reload):
-    await reload.trials.release(keep_table=True)
-    reload.trials.start(5, confirm=False)
-    await reload.trials.release(keep_table=True)
-    assert "without a verdict" in reload.trials.last_trial()["failure"]

@@ -186,8 +186,7 @@ async def test_a_rollback_is_not_refused(agent, start, tmp_path):
     good = lb.runtime.reloader.history.current.number
     assert await lb.reload(DPVS + service(PERSISTENT))
     assert weights(agent) == {A: 1, B: 1}
-    lb.runtime.reloader.next_generation = good
-    assert await lb.reload(), lb.refusal
+    assert (await lb.runtime.backend.config_state().rollback(good))["refused"] is None
     assert weights(agent) == {B: 1}
 
 
@@ -215,11 +214,11 @@ async def test_weight_0_needs_no_confirmation_if_the_persistence_ends_too(agent,
 async def test_a_confirmation_that_would_close_a_service_is_not_recommended(agent, start):
     lb = await start(service())
     assert not await lb.reload(DPVS + service(first="uthreshold 5"))
-    assert "--confirm" in lb.runtime.reloader.rejected.remedy
+    assert "--confirm" in lb.runtime.life_cycle.rejected.remedy
     assert not await lb.reload(
         DPVS + "deny_address_group bad {\n10.9.9.9\n}\n" + service("daddr_group_name bad")
     )
-    remedy = lb.runtime.reloader.rejected.remedy
+    remedy = lb.runtime.life_cycle.rejected.remedy
     assert "--confirm" not in remedy
     assert "would close TCP 192.0.2.1:80" in remedy
     assert await lb.reload(confirm=True)

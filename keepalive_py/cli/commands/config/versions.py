@@ -68,6 +68,8 @@ def status_lines(config: Json) -> Iterator[str]:
     yield f"from       {config['file'] if config['origin'] == 'files' else config['origin']}"
     if config["instead_of_files"]:
         yield f"           differs from the files: {config['instead_of_files']}"
+    if config.get("state") == "on_trial":
+        yield "           it is on trial, and other reloads wait"
     if config["refused"]:
         yield from refusal_lines(config)
     if not config.get("finished", True):
@@ -108,6 +110,8 @@ def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | No
         for line in preview["changes"]:
             print(line)
         print_warnings(preview)
+        for failure in preview.get("failed_trials", ()):
+            print(f"warning: a reload without --trial or --confirm would be refused: {failure}")
         if preview["refused"] or preview["pending_confirmation"]:
             reasons = "\n  ".join(reason_lines(preview["refused"] or "", preview.get("reasons", ())))
             effect = f"be refused: {reasons}" if preview["refused"] else "wait for confirmation"

@@ -13,6 +13,7 @@ from typing import Any, Final
 from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.config.versions import timestamp
+from keepalive_py.cli.commands.daemon.version_preview import ask_before_removals, fetch_preview, preview_lines
 from keepalive_py.cli.output import write_document
 from keepalive_py.cli.terminal import wrap_message
 from keepalive_py.cluster.decisions.turns import Version, digest_of, must_go_back
@@ -35,7 +36,15 @@ def put_arguments(parser: argparse.ArgumentParser) -> None:
         "--at-once", action="store_true", help="change all nodes at the same time, not one by one"
     )
     parser.add_argument(
-        "--force", action="store_true", help="publish the file even if it is not based on the newest version"
+        "--force",
+        action="store_true",
+        help="publish the file even if it is not based on the newest version; with --version, skip the trial",
+    )
+    parser.add_argument(
+        "--accept", action="store_true", help="accept the effects for which this text has failed its trial"
+    )
+    parser.add_argument(
+        "--yes", action="store_true", help="do not ask before a service with clients is removed"
     )
     parser.add_argument("--no-wait", action="store_true", help="return before the nodes have taken it")
     control_argument(parser)
@@ -49,19 +58,56 @@ def put_arguments(parser: argparse.ArgumentParser) -> None:
 
 def put(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if the version failed on a node."""
+    preview = fetch_preview(client, args.version)
+    is_shown = not (args.yes or args.json) and ask_before_removals(client, args.version, preview)
     version = client.post(
         "/v1/cluster/versions",
         version=args.version,
         reason=args.reason,
         at_once=args.at_once or None,
         force=args.force or None,
+        accept=args.accept or None,
         on_behalf_of=os.environ.get("SUDO_USER"),
     )
     if args.json:
         print_json(version)
     else:
         print(f"version {version['number']} is published")
-    return 0 if args.no_wait else wait_taken(client, version, quiet=args.json)
+        for line in () if is_shown else preview_lines(preview):
+            print(line)
+    return follow(client, version, args)
+
+
+def undo_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--reason", metavar="TEXT", help="show TEXT with the version")
+    parser.add_argument("--no-wait", action="store_true", help="return before the nodes are back")
+    control_argument(parser)
+    json_argument(parser)
+    examples(parser, "keepalive-ctl cluster config undo --reason 'the shop answers with errors'")
+
+
+def undo(client: Client, args: argparse.Namespace) -> int:
+    """Return 1 unless all nodes that are present are back."""
+    last = client.get("/v1/cluster").get("newest_version")
+    version = client.post("/v1/cluster/undo", reason=args.reason, on_behalf_of=os.environ.get("SUDO_USER"))
+    if args.json:
+        print_json(version)
+    else:
+        print(f"version {version['number']} is published: {version['reason']}")
+        if last is not None and (last["failure"] or last["digest"] == version["digest"]):
+            print("the cluster had that text already; `put --version N --force` goes further back")
+    return follow(client, version, args)
+
+
+def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
+    sys.stdout.flush()
+    try:
+        if missing := client.get("/v1/cluster").get("missing_nodes"):
+            print(f"warning: missing, and unchanged until they return: {', '.join(missing)}", file=sys.stderr)
+        return 0 if args.no_wait else wait_taken(client, version, quiet=args.json)
+    except KeyboardInterrupt:
+        fail("the rollout goes on; `keepalive-ctl cluster config undo` stops it")
+        raise
 
 
 def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
@@ -71,6 +117,8 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
     while True:
         status = client.get("/v1/cluster")
         newest = status.get("newest_version") or version
+        if is_way_back(version) and is_way_back(newest) and newest["digest"] == version["digest"]:
+            version = newest  # another operator may have asked for the same undo
         if identity_of(newest) != identity_of(version):
             return explain_successor(client, version, newest, quiet=quiet)
         nodes = {
@@ -85,6 +133,9 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
                 print(f"  {remark}", flush=True)
         printed |= taken
         is_followed = is_going_back(newest) and time.monotonic() <= deadline
+        if newest["failure"] and is_way_back(newest):
+            print_failure("a node cannot go back, and the others do", newest["failure"])
+            return 1
         if newest["failure"] and not is_followed:
             print_failure("stopped, the other nodes stay as they are", newest["failure"])
             if has_text(status.get("config_file", ""), version):
@@ -112,6 +163,10 @@ def has_text(path: str, version: Json) -> bool:
         return digest_of(content_of(path)) == version.get("digest")
     except OSError:
         return False
+
+
+def is_way_back(version: Json) -> bool:
+    return Version(version["number"], good=version.get("good", 0)).is_way_back
 
 
 def is_going_back(version: Json) -> bool:
@@ -148,6 +203,7 @@ def explain_successor(client: Client, version: Json, newest: Json, *, quiet: boo
         return fail(f"version {newest['number']} was published meanwhile")
     headline = f"version {version['number']} has failed, and version {newest['number']} is {newest['reason']}"
     print_failure(headline, failure)
+    print(f"  hint: `cluster config put --version {version['number']}` tries it again", file=sys.stderr)
     wait_taken(client, newest, quiet=quiet)
     return 1
 
@@ -170,9 +226,14 @@ def get(client: Client, args: argparse.Namespace) -> int:
 
 def diff(client: Client, args: argparse.Namespace) -> int:
     """Compare the file of this node with a version. Return 1 if they differ."""
-    path, text = client.get("/v1/cluster")["config_file"], text_of(client, args.version)
+    status, number = client.get("/v1/cluster"), args.version
+    newest = status.get("newest_version")
+    if number is None and newest is not None and newest["failure"]:
+        number = newest.get("good") or newest["previous"] or None  # the one that the nodes run
+    text = text_of(client, number)
+    path = status["config_file"]
     own = redact({"": content_of(path).decode("utf-8", "surrogateescape")})[""]
-    name = "newest version" if args.version is None else f"version {args.version}"
+    name = "newest version" if number is None else f"version {number}"
     lines = list(difflib.unified_diff(text.splitlines(True), own.splitlines(True), name, path))
     write_document("".join(lines))
     return 1 if lines else 0
@@ -221,6 +282,7 @@ COMMANDS = (
         put_arguments,
         asking(put),
     ),
+    Command("cluster config undo", "stop the rollout, or revert the last one", undo_arguments, asking(undo)),
     Command("cluster config get", "print a version of the shared file", version_arguments, asking(get)),
     Command(
         "cluster config diff", "compare the file of this node with a version", version_arguments, asking(diff)

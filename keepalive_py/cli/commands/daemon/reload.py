@@ -42,6 +42,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help=f"watch the node afterwards, and go back if clients suffer (default {DEFAULT_TRIAL_TIME:g} s)",
     )
+    parser.add_argument(
+        "--accept",
+        action="store_true",
+        help="run a trial that accepts the effects for which this edit has failed",
+    )
     examples(
         parser,
         "keepalive-ctl reload --preview",
@@ -61,7 +66,11 @@ def run(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if the reload was refused or has failed its trial, 3 if it waits for confirmation."""
     if args.preview:
         return print_preview(client.get("/v1/config/preview"), args)
-    reply = client.post("/v1/config/apply", confirm=args.confirm, trial_seconds=args.trial)
+    if args.accept and args.trial is None:
+        args.trial = DEFAULT_TRIAL_TIME
+    reply = client.post(
+        "/v1/config/apply", confirm=args.confirm, trial_seconds=args.trial, accept=args.accept or None
+    )
     config = wait_finished(client, reply)
     status = exit_status(config)
     trial = config.get("trial") or NO_VERDICT

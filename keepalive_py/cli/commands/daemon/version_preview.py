@@ -1,0 +1,58 @@
+"""What `keepalive-ctl cluster config put` shows of a version, and its question before a removal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from http import HTTPStatus
+from typing import Any
+
+from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.cli.terminal import pluralize
+from keepalive_py.errors import KeepaliveError
+
+__all__ = ["ask_before_removals", "fetch_preview", "preview_lines"]
+
+Json = dict[str, Any]
+
+
+def fetch_preview(client: Client, number: int | None) -> Json:
+    """Return the changes that the file of this node, or a version, would make here."""
+    if number is None:
+        return dict(client.get("/v1/config/preview"))
+    try:
+        return dict(client.get(f"/v1/cluster/versions/{number}/preview"))
+    except RequestRejected as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return {}  # the daemon has an earlier release, or the publication will say that it lacks the version
+
+
+def preview_lines(preview: Json) -> Iterator[str]:
+    yield from preview.get("changes", ())
+    yield from (f"warning: {line}" for line in preview.get("warnings", ()))
+    for row in preview.get("removed_services", ()):
+        service = f"{row['service']} ({row['name']})" if row["name"] else row["service"]
+        count = row["connections"]
+        clients = "an unknown number of connections" if count is None else pluralize(count, "connection")
+        yield f"removes {service}, which has {clients} on this node"
+
+
+def ask_before_removals(client: Client, number: int | None, preview: Json) -> bool:
+    """On a terminal, show the preview and ask if a service with clients goes. Return whether it was shown.
+    Raises KeepaliveError unless the answer is yes."""
+    is_terminal = all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout))
+    agreed: set[str] = set()
+    while is_terminal and (number or not preview["refused"]) and _with_clients(preview) - agreed:
+        print("\n".join(preview_lines(preview)))
+        print("Remove these services from all nodes? [y/N] ", end="", flush=True)
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise KeepaliveError("nothing was published")
+        agreed |= {row["service"] for row in preview["removed_services"]}
+        preview = fetch_preview(client, number)  # the file may have changed meanwhile
+    return bool(agreed)
+
+
+def _with_clients(preview: Json) -> set[str]:
+    """An unknown count is taken for clients."""
+    return {row["service"] for row in preview.get("removed_services", ()) if row["connections"] != 0}

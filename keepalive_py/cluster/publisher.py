@@ -1,0 +1,215 @@
+"""The versions that operators ask for: the file of this node, an older version, or an undo."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from keepalive_py.cluster.decisions import turns
+from keepalive_py.cluster.decisions.turns import Version
+from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.ledger import Change, Ledger
+from keepalive_py.cluster.local_version import LocalVersion
+from keepalive_py.cluster.switch import FileSwitch
+from keepalive_py.cluster.trials import Trials
+from keepalive_py.cluster.versions import Versions, digest_of, pack
+from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
+from keepalive_py.dataclasses import replace
+from keepalive_py.system.stored import Format
+
+__all__ = ["CONFIGURATION", "VALUE", "Publisher", "encode_version"]
+
+CONFIGURATION: Final = "configuration"  # the key of the newest version
+VALUE: Final = Format(CONFIGURATION, 1)
+SEE_HISTORY: Final = "see `keepalive-ctl cluster config history`"
+
+
+class Publisher:
+    """`numbers` returns those of the versions that nodes run. Methods raise ApiError, EtcdError, OSError."""
+
+    def __init__(
+        self,
+        path: str,
+        node: str,
+        ledger: Ledger,
+        keys: Keys[Version],
+        versions: Versions,
+        trials: Trials,
+        switch: FileSwitch,
+        local: LocalVersion,
+        numbers: Callable[[], list[int]],
+    ) -> None:
+        self._path = path
+        self._node = node
+        self._ledger = ledger
+        self._keys = keys
+        self._versions = versions
+        self._trials = trials
+        self._switch = switch
+        self._local = local
+        self._numbers = numbers
+        self._publishing = asyncio.Lock()
+
+    async def publish(self, request: Mapping[str, Any], by: str) -> Version:
+        """Publish the file of this node, or an older version, for all nodes."""
+        self._require_file()
+        number, is_forced = request["version"], bool(request.get("force"))
+        async with self._publishing:
+            base = (
+                self._trials.base
+            )  # before the file is read: a version that arrives meanwhile is not its base
+            content = await self._requested_content(number)
+            draft = self._draft(content, by, request["reason"], at_once=request["at_once"])
+            is_checked = not number and not is_forced
+            if is_checked:
+                self._refuse_replaced_edit(draft, base)
+            if not number:
+                await self._refuse_invalid_file()
+            same = await self._with_text_of(draft) if number or request.get("accept") else []
+            if request.get("accept"):
+                draft = replace(draft, accepted=next((each.effects for each in same if each.effects), ""))
+            is_insisting = is_forced and any(each.is_complete for each in same)
+
+            def follow(newest: Version | None) -> Version:
+                if is_checked and newest is not None and not turns.is_based_on(newest, base):
+                    raise _outdated(newest, base)
+                version = turns.following(newest, self._numbers(), draft)
+                is_way_back = number and (is_insisting or _has_just_run(draft, newest))
+                return turns.as_way_back(version) if is_way_back else version
+
+            version = await self._write(draft, content, follow)
+            if self._local.edit:
+                self._local.edit = ""
+                await self._local.save()
+            return version
+
+    async def undo(self, reason: str, by: str) -> Version:
+        """Stop the rollout, or revert the last one, on all nodes at once."""
+        self._require_file()
+        async with self._publishing:
+            undone = self._local.newest
+            good = turns.before_rollout(undone) if undone else None
+            if undone is None or good is None:
+                raise ApiError(409, "nothing-to-undo", "no earlier version has run on all nodes", SEE_HISTORY)
+            content = await self._local.text(good.digest)
+            if content is None:
+                content = await self._requested_content(good.number)
+            title = f"back to version {good.number}"
+            draft = self._draft(content, by, f"{title}: {reason}" if reason else title, at_once=True)
+
+            def follow(newest: Version | None) -> Version:
+                if (
+                    newest is not None
+                    and newest.identity != undone.identity
+                    and newest.digest != draft.digest
+                ):
+                    raise ApiError(
+                        409, "changed", f"version {newest.number} was published meanwhile", SEE_HISTORY
+                    )
+                return turns.as_way_back(turns.following(newest, self._numbers(), draft))
+
+            return await self._write(draft, content, follow)
+
+    def _require_file(self) -> None:
+        if not self._path:
+            raise bad_request("no-file", "the cluster block names no `config_file`")
+
+    def _draft(self, content: bytes, by: str, reason: str, *, at_once: bool) -> Version:
+        return Version(0, by, reason, round(time.time(), 3), self._node, at_once, digest=digest_of(content))
+
+    async def _with_text_of(self, draft: Version) -> list[Version]:
+        return [version for version in await self._versions.all() if version.digest == draft.digest]
+
+    async def _write(
+        self, draft: Version, content: bytes, follow: Callable[[Version | None], Version]
+    ) -> Version:
+        """Publish what `follow` makes of the newest version, unless the nodes are taking the same already."""
+        packed, version = await pack(content), draft
+
+        def choose(value: str | None) -> Change | None:
+            nonlocal version
+            newest = self._keys.read("", value)
+            if error := self._keys.unreadable.get(""):
+                raise ApiError(
+                    409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`"
+                )
+            if newest is not None and _is_repeated(draft, newest):
+                version = newest
+                return None
+            version = follow(newest)
+            writes = self._versions.writes(version, packed)
+            if (
+                newest is not None
+                and version.is_way_back
+                and _is_under_way(newest)
+                and not newest.is_way_back
+            ):
+                writes += self._versions.writes(newest.with_failure(self._node, f"{draft.by} has stopped it"))
+            return Change(encode_version(version), draft.created_at, also=writes)
+
+        self._local.offered = draft.digest  # this node may have the only copy after a restore of etcd
+        await self._local.save(content)
+        await self._ledger.change(CONFIGURATION, choose)
+        return version
+
+    async def _requested_content(self, number: int | None) -> bytes:
+        if number:
+            content = await self._versions.content(number)
+            if content is None:
+                raise not_found("version", str(number))
+            return content
+        content = await asyncio.to_thread(self._switch.read, self._path)
+        if content is None:
+            raise unavailable(f"{self._path}: No such file or directory")
+        return content
+
+    async def _refuse_invalid_file(self) -> None:
+        if refusal := await self._switch.configuration.refusal_of_files():
+            hint = f"nothing was published, and {self._path} has your edit: correct it, and repeat"
+            raise ApiError(409, "reload-refused", f"a reload would be refused: {refusal}", hint)
+
+    def _refuse_replaced_edit(self, draft: Version, base: Version | None) -> None:
+        if self._local.edit and base is not None and base.digest == draft.digest:
+            raise ApiError(
+                409,
+                "changed",
+                f"version {base.number} has replaced an edit of {self._path}",
+                f"a copy is in {self._local.edit}: make the edit again, or force it",
+            )
+
+
+def _is_repeated(draft: Version, newest: Version) -> bool:
+    """Return whether an earlier attempt has published the same, and the nodes are still taking it."""
+    if (draft.node, draft.created_at) == (newest.node, newest.created_at):
+        return True
+    is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)
+    return is_same and _is_under_way(newest)
+
+
+def _outdated(newest: Version, base: Version | None) -> ApiError:
+    wanted = turns.target(newest) or newest
+    has = f"version {base.number}" if base else "no version"
+    return ApiError(
+        409,
+        "changed",
+        f"the file of this node is based on {has}, and the cluster has version {wanted.number}",
+        "compare with `keepalive-ctl cluster config diff`, and edit it when this node has that version; "
+        "or force it",
+    )
+
+
+def _is_under_way(version: Version) -> bool:
+    return not version.failure and not version.is_complete
+
+
+def _has_just_run(draft: Version, newest: Version | None) -> bool:
+    """Return whether it has the text of the accepted version, or of the one before it. An older text may have
+    become harmful."""
+    recent = (turns.last_good(newest), turns.before_rollout(newest)) if newest else ()
+    return any(version is not None and version.digest == draft.digest for version in recent)
+
+
+def encode_version(version: Version) -> str:
+    return VALUE.encode(version.as_json())

@@ -1,0 +1,46 @@
+"""The running services that a new configuration lacks, with their clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.plan.desired import slots
+from keepalive_py.plan.table import ServiceKey
+
+__all__ = ["find_removed"]
+
+
+async def find_removed(balancer: LoadBalancer, new: Config) -> list[dict[str, Any]]:
+    """Return JSON values, the services with most connections first. A count is None if it is unknown."""
+    names = await asyncio.to_thread(_names_of_removed, balancer.running.written, new)
+    if not names:
+        return []
+    counters: Mapping[ServiceKey, ServiceCounters]
+    try:
+        counters = await balancer.writer.dataplane.counters()
+    except (KeepaliveError, OSError):
+        counters = {}
+    counts = {key: _count_connections(counters.get(key)) for key in names}
+    return [
+        {"service": str(key), "name": names[key], "connections": counts[key]}
+        for key in sorted(names, key=lambda key: -(counts[key] or 0))
+    ]
+
+
+def _names_of_removed(old: Config, new: Config) -> dict[ServiceKey, str]:
+    kept = {slot.service.key for vs in new.virtual_servers for slot in slots(vs, new)}
+    names = {slot.service.key: vs.name or "" for vs in old.virtual_servers for slot in slots(vs, old)}
+    return {key: name for key, name in names.items() if key not in kept}
+
+
+def _count_connections(service: ServiceCounters | None) -> int | None:
+    """Inactive ones count: they are all that short requests and UDP leave."""
+    if service is None or not service.knows_open_connections:
+        return None
+    return sum(each.active_connections + each.inactive_connections for each in service.destinations.values())

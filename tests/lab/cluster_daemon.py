@@ -1,0 +1,147 @@
+"""The daemon of a simulated host: the real life cycle and history, with a model of files and clients.
+
+The first word of a file says how it behaves. `invalid` has a loss, so that a reload refuses it and a start
+runs it. `unusable` has one that only a running daemon finds. `bad` cuts clients off, and `only NAME` does so
+on that node.
+"""
+
+import asyncio
+import contextlib
+import os
+from types import SimpleNamespace
+from unittest import mock
+
+from keepalive_py.component import Component
+from keepalive_py.config.model import Config
+from keepalive_py.control.reloads import TrialResult
+from keepalive_py.daemon.components import Components
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload import config_requests, reload_checks, reloader
+from keepalive_py.daemon.reload.history import ConfigHistory, choose_at_start
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
+from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.system import disk
+
+OPTIONS = Options(config_history=4)
+CONFIG, UNUSABLE = Config(), Config()
+LOST_QUORUM = ("quorum_lost", "shop")
+
+
+def nothing(*_, **__):
+    return ()
+
+
+@contextlib.contextmanager
+def without_disk():
+    """Run the jobs of the disk as the loop's threads do, and leave out what needs a real configuration."""
+
+    def start(_path, work, **_):
+        return SimpleNamespace(wait_async=lambda: asyncio.to_thread(work))
+
+    with (
+        mock.patch.multiple(
+            disk, start=start, run_reader=asyncio.to_thread, run=lambda _, work: asyncio.to_thread(work)
+        ),
+        mock.patch.multiple(reloader, loading_config=contextlib.nullcontext, diff=nothing),
+        mock.patch.object(config_requests, "loading_config", contextlib.nullcontext),
+        mock.patch.object(reload_checks, "changes_by_absence", nothing),
+        mock.patch.object(os.path, "realpath", str),
+    ):
+        yield
+
+
+class ModelDaemon(Component):
+    """One process on a host, and its only component."""
+
+    name = "model"
+
+    def __init__(self, host, world):
+        self._host = host
+        self._world = world
+        self._last_read = {}
+        self.signalled = asyncio.Event()
+        components = Components()
+        components.add(self)
+        basic = SimpleNamespace(
+            components=lambda: components,
+            event_log=self,
+            watch=SimpleNamespace(start=nothing, on_read_start=nothing, on_read=self._on_read),
+        )
+        outside = SimpleNamespace(replace=nothing, reloading=nothing, ready=nothing)
+        self.running = RunningConfig(choose_at_start(OPTIONS, host.state, self._load))
+        self.history = ConfigHistory(host.state, OPTIONS.config_history)
+        steps = reloader.Reloader(
+            OPTIONS, self.running, basic, self._grow_for, self.history, self._load, outside, outside, ""
+        )
+        self.life_cycle = LifeCycle(steps, self.signalled, lambda: ModelTrial(host, world))
+        self.requests = config_requests.ConfigRequests(steps, self.life_cycle, None)
+
+    @property
+    def texts(self):
+        return self.running.loaded.capture.texts
+
+    @property
+    def request(self):
+        """The one that is being served; None at the start."""
+        return next((reload.request for reload in self.life_cycle._reloads), None)
+
+    def _load(self, _options, capture=None, known=None):
+        paths = self._host.paths
+        capture = capture or ConfigSnapshot(paths[0], texts={path: self._world.files[path] for path in paths})
+        texts = capture.texts.values()
+        losses = tuple(text.decode() for text in texts if text.startswith(b"invalid"))
+        config = UNUSABLE if any(text.startswith(b"unusable") for text in texts) else CONFIG
+        return LoadedConfig(config, (), disabled=losses, capture=capture)
+
+    def _on_read(self, loaded, _running):
+        self._last_read = loaded.capture.texts
+
+    async def _grow_for(self, _config):
+        pass
+
+    async def reload_loss(self, config):
+        return "a check cannot run" if config is UNUSABLE and self.running.written is not UNUSABLE else ""
+
+    async def configure(self, _config):
+        self._world.on_running(self._host)
+        await asyncio.sleep(0.1)
+
+    def record(self, kind, *_, **__):
+        if kind == "reload_refused" and not self.request.generation:
+            self._world.on_refused(self._host, self._last_read)
+
+    async def write_down(self):
+        pass
+
+
+class ModelTrial:
+    """The trial of a host with one service. While `World.fails_trials`, an unrelated fault misleads it."""
+
+    def __init__(self, host, world):
+        self._host = host
+        self._world = world
+        self._has_worked = False
+
+    def _works(self):
+        return not any(map(self._host.fails_with, self._host.daemon.texts.values()))
+
+    async def begin(self, had_quorum=()):
+        self._has_worked = "shop" in had_quorum or self._works()
+        await asyncio.sleep(0.05)
+
+    def with_quorum(self):
+        return ["shop"] if self._has_worked else []
+
+    async def watch(self, seconds, accepted=()):
+        await asyncio.sleep(seconds / 2)
+        is_worse = self._world.fails_trials or (self._has_worked and not self._works())
+        if is_worse and LOST_QUORUM not in accepted:
+            return TrialResult(failure="shop has lost its quorum", effects=(LOST_QUORUM,))
+        await asyncio.sleep(seconds / 2)
+        self._world.on_passed(self._host)
+        return TrialResult()
+
+    async def undo(self, go_back):
+        await go_back()

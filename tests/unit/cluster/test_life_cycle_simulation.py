@@ -1,0 +1,32 @@
+"""Some histories of the life cycle, and that the simulation notices when a safeguard is missing."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+from lab.life_cycle_simulation import simulate
+
+from keepalive_py.cluster.rollout import Rollout
+from keepalive_py.cluster.trials import Trials
+from keepalive_py.control.reloads import Standing
+from keepalive_py.daemon.reload.held_edits import HeldEdits
+from keepalive_py.daemon.reload.life_cycle import LifeCycle
+from keepalive_py.daemon.reload.reloader import Reloader
+
+
+def test_no_history_has_a_violation():
+    assert {seed: violations for seed in range(40) if (violations := simulate(seed).violations)} == {}
+
+
+@pytest.mark.parametrize(
+    ("owner", "safeguard", "without", "invariant"),
+    [
+        (HeldEdits, "load", lambda _: None, "refused:"),
+        (LifeCycle, "failed_trials", lambda *_: (), "refused:"),
+        (Reloader, "_load_only", lambda _, _path, files: files, "refused:"),
+        (Trials, "_keep_edit", AsyncMock(), "lost:"),
+        (Rollout, "_standing", lambda *_: Standing.NEW, "undo:"),
+    ],
+)
+def test_a_missing_safeguard_is_found(owner, safeguard, without, invariant, monkeypatch):
+    monkeypatch.setattr(owner, safeguard, without)
+    assert any(text.startswith(invariant) for seed in range(100) for text in simulate(seed).violations)

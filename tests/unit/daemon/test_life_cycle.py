@@ -1,0 +1,179 @@
+"""What a reload and the next start do with real files in each state."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+from until import until
+
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing, TrialResult
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.trial.trial import NodeTrial
+from keepalive_py.dataclasses import replace
+from keepalive_py.system import log_setup
+from keepalive_py.testing import run_daemon
+
+FAILURE = TrialResult("clients fail", effects=(("quorum_lost", "shop"),))
+NEEDS_RESTART = "instance blue\n"
+
+
+def service(team, weight):
+    port = {"blog": 81, "shop": 82}[team]
+    server = f" real_server 10.0.0.1 80 {{\n  weight {weight}\n }}\n"
+    return f"virtual_server 192.0.2.10 {port} {{\n protocol TCP\n lb_kind NAT\n{server}}}\n"
+
+
+def weights(loaded):
+    return [server.weight for vs in loaded.config.virtual_servers for server in vs.real_servers]
+
+
+class Node:
+    """A daemon with a file for each team. Its trials wait for their verdict in `verdicts`."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.main = directory / "main.conf"
+        self.main.write_text(f"include {directory}/team-*.conf\n")
+        self.verdicts = asyncio.Queue()
+        self.accepted = []  # by each trial
+        self.edit("blog", 1)
+        self.edit("shop", 1)
+
+    def edit(self, team, weight, before=""):
+        (self.directory / f"team-{team}.conf").write_text(before + service(team, weight))
+
+    async def watch(self, _seconds, accepted):
+        self.accepted.append(accepted)
+        return await self.verdicts.get()
+
+    async def try_files(self, verdict, **options):
+        self.verdicts.put_nowait(verdict)
+        return await self.requests.try_files(1, confirm=False, **options)
+
+    async def begin_trial(self):
+        trial = asyncio.create_task(self.requests.try_files(1, confirm=False))
+        await until(lambda: self.accepted)
+        return trial
+
+    async def reload(self, confirm=False):
+        return (await self.requests.apply(confirm=confirm))["state"]
+
+    def running(self):
+        return weights(self.runtime.running.loaded)
+
+    def at_start(self):
+        return weights(load_at_start(self.runtime.options, read_only=True))
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    node = Node(tmp_path)
+    monkeypatch.setattr(NodeTrial, "watch", node.watch)
+    options = Options(state_directory=str(tmp_path / "state"), config_history=1)
+    async with run_daemon(node.main, sockets=False, options=options) as daemon:
+        node.runtime, node.requests = daemon.runtime, daemon.runtime.backend.config_state()
+        yield node
+
+
+async def test_a_start_holds_a_refused_file_until_that_file_changes(node):
+    node.edit("blog", 2, "wrong\n")
+    assert node.at_start() == [2, 1]  # as keepalived does
+    assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
+    node.edit("shop", 3)
+    assert node.at_start() == [1, 1]
+    node.edit("blog", 4, "wrong\n")
+    assert node.at_start() == [4, 3]
+
+
+async def test_a_confirmation_lets_a_start_run_the_files(node):
+    node.edit("blog", 2, "wrong\n")
+    await node.reload()
+    assert (await node.reload(confirm=True), node.at_start()) == ("accepted", [2, 1])
+
+
+async def test_the_refusal_of_a_publication_counts_too(node):
+    node.edit("blog", 2, "wrong\n")
+    assert await node.requests.refusal_of_files()
+    assert node.at_start() == [1, 1]
+
+
+async def test_a_change_that_needs_a_restart_is_held_only_for_its_mistakes(node):
+    node.edit("blog", 2, NEEDS_RESTART)
+    assert (await node.reload(), node.at_start()) == ("needs_restart", [2, 1])
+    node.edit("blog", 2, NEEDS_RESTART + "wrong\n")
+    assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
+    assert (await node.reload(confirm=True), node.at_start()) == ("needs_restart", [2, 1])
+
+
+async def test_a_refused_reload_reopens_the_log(node):
+    reloader = node.runtime.reloader
+    reloader.options = replace(reloader.options, log_file="log")
+    node.edit("blog", 2, "wrong\n")
+    with mock.patch.object(type(log_setup.OUTPUTS), "reopen") as reopen:
+        assert (await node.reload(), reopen.call_count) == ("refused", 1)
+
+
+async def test_a_failed_edit_waits_for_a_confirmation_whatever_other_teams_do(node):
+    node.edit("blog", 2)
+    await node.try_files(FAILURE)
+    node.edit("shop", 3)
+    assert (await node.reload(), node.running(), node.at_start()) == ("failed", [1, 1], [1, 1])
+    assert "team-blog.conf has failed its trial" in (await node.requests.preview())["failed_trials"][0]
+    assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
+
+
+async def test_only_the_effects_of_the_same_edit_are_accepted_and_only_on_request(node):
+    node.edit("blog", 2)
+    await node.try_files(FAILURE, accept=True)
+    await node.try_files(FAILURE)
+    await node.try_files(TrialResult(), accept=True)
+    node.edit("blog", 3)
+    await node.try_files(FAILURE, accept=True)
+    assert (node.accepted, node.running()) == ([(), (), FAILURE.effects, ()], [2, 1])
+
+
+@pytest.mark.parametrize(("verdict", "end"), [(TrialResult(), [2, 3]), (FAILURE, [1, 1])])
+async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verdict, end):
+    node.edit("blog", 2)
+    trial = await node.begin_trial()
+    node.edit("shop", 3)
+    reload = node.requests.submit(ReloadRequest())
+    with pytest.raises(ApiError, match="another reload is on trial"):
+        await node.requests.try_files(1, confirm=True)
+    assert (node.running(), node.at_start()) == ([2, 1], [1, 1])
+    node.verdicts.put_nowait(verdict)
+    assert (await trial)["trial"]["failure"] == verdict.failure
+    assert bool((await reload.result()).failure) == bool(verdict.failure)
+    assert (node.running(), node.at_start()) == (end, end)
+
+
+async def test_a_rollback_fails_the_trial(node):
+    node.edit("blog", 2)
+    trial = await node.begin_trial()
+    assert (await node.requests.rollback(1))["refused"] is None
+    assert (await trial)["trial"]["failure"] == "an operator went back to generation 1"
+    assert (await node.reload(), node.running()) == ("failed", [1, 1])
+
+
+async def test_a_refused_reload_is_not_watched(node):
+    node.edit("blog", 2, "wrong\n")
+    assert (await node.try_files(TrialResult()))["trial"]["failure"].startswith("reload refused: ")
+    assert node.accepted == []
+
+
+async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
+    install = mock.AsyncMock(side_effect=OSError(30, "Read-only file system"))
+    reload = node.requests.submit(ReloadRequest(shared=SharedFile("/shared.conf", install, Standing.NEW)))
+    assert (await reload.result()).failure == "/shared.conf: Read-only file system"
+
+
+@pytest.mark.parametrize("mistake", ["", "wrong\n", "virtual_server {\n", "includer /nowhere\n"])
+async def test_the_way_back_takes_only_the_shared_file(node, mistake):
+    node.edit("blog", 2, mistake)
+    node.edit("shop", 3)
+    path = str(node.directory / "team-shop.conf")
+    shared = SharedFile(path, mock.AsyncMock(return_value=True), Standing.WAY_BACK)
+    assert await node.requests.submit(ReloadRequest(shared=shared)).result() == TrialResult()
+    assert (node.requests.status()["state"], node.running()) == ("edited", [1, 3])
