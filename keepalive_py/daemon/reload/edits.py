@@ -1,4 +1,4 @@
-"""Which files operators have changed between two snapshots of a configuration. Pure."""
+"""Which files operators have changed between two snapshots of a configuration."""
 
 from __future__ import annotations
 
