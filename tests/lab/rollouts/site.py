@@ -57,10 +57,12 @@ class Site:
         announcer_lines: str = "",
         *,
         has_neighbour: bool = False,
+        settle_time: float = SETTLE_TIME,
     ) -> None:
         self.failed_at: list[float] = []
         self.daemons: dict[int, KeepalivePy] = {}
         self._directory = directory
+        self._settle_time = settle_time
         self._programs = programs or Path(sys.executable).parent
         self._announcer_lines = announcer_lines
         self._stack = contextlib.ExitStack()
@@ -138,7 +140,7 @@ class Site:
         if has_cluster:
             (home / "keepalive_py.conf").write_text(
                 f"cluster {{\nnode {home.name}\nendpoint {ETCD}\nconfig_file {daemon.config}\n"
-                f"settle_time {SETTLE_TIME}\n}}\n"
+                f"settle_time {self._settle_time}\n}}\n"
             )
         daemon.start()
         self._stack.callback(daemon.kill)
