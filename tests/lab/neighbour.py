@@ -77,10 +77,10 @@ class Neighbour(contextlib.ExitStack):
         self.callback(is_over.set)
 
     @contextlib.contextmanager
-    def resting(self):
+    def resting(self, settle_time=SETTLE_TIME):
         """For a comparison of the whole node."""
         with self._turn:
-            time.sleep(SETTLE_TIME)
+            time.sleep(settle_time)
             yield
 
     def _toggle(self, server):

@@ -138,6 +138,10 @@ class CrowdedNode(Site):
             text + UNEDITED + self._neighbour.text("192.0.2.99", "lvs_method FNAT", "laddr_group_name others")
         )
 
+    def calm(self) -> contextlib.AbstractContextManager[None]:
+        """The neighbour rests meanwhile, which saves most of the processor time."""
+        return self._neighbour.resting(0)
+
     def reload(self, file: str) -> bool:
         """Return whether the daemon has accepted the file."""
         self.write(1, file)
