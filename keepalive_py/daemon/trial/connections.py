@@ -32,15 +32,20 @@ class ConnectionReader:
         self.is_partial = False
         self._dataplane = dataplane
         self._max_entries: int | None = None
+        self._members: dict[object, Member | None] = {}  # by path, in the present reading
+
+    def skip(self, session: Session) -> None:
+        """Leave the other connections between its service and its server out of the present reading."""
+        self._members[_path_of(session)] = None
 
     def read(
         self, services: ConfiguredServices, wanted: Collection[Member]
     ) -> Generator[tuple[Member, Session], None, None]:
         """Blocks, in the network namespace of the table. Raises KeepaliveError, OSError."""
-        members: dict[object, Member | None] = {}
+        members = self._members = {}
 
         def find_member(flow: conntrack.Flow | Session) -> Member | None:
-            path = (flow.protocol, flow.virtual, flow.virtual_port, flow.server, flow.server_port)
+            path = _path_of(flow)
             if path not in members:
                 member = services.member_of(flow)
                 members[path] = member if member in wanted else None
@@ -72,3 +77,7 @@ class ConnectionReader:
                 self.is_partial = True
                 self._max_entries = count * 3 // 4
                 return
+
+
+def _path_of(flow: conntrack.Flow | Session) -> object:
+    return flow.protocol, flow.virtual, flow.virtual_port, flow.server, flow.server_port

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.daemon.trial.views import NodeView, ServerPath, ServerView, ServiceView
+from keepalive_py.daemon.trial.views import MAX_COUNTED, NodeView, ServerPath, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.node.addresses import AddressState, HeldAddress
@@ -219,7 +219,11 @@ def _of_emptied_service(key: ServiceKey, old: ServiceView | None, new: ServiceVi
 
 def _describe_clients(service: ServiceView) -> str:
     clients = f", known clients: {len(service.clients)}" if service.clients else ""
-    return f"connections: {service.connections}{clients}"
+    return _describe_connections(service.connections) + clients
+
+
+def _describe_connections(count: int) -> str:
+    return f"connections: {count}" if count < MAX_COUNTED else f"connections: at least {count}"
 
 
 def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
@@ -246,7 +250,7 @@ def _of_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iter
     """What may be meant, and may harm clients although their handshakes complete."""
     for endpoint, server in old.servers.items():
         if endpoint not in new.servers and server.connections and not server.source:
-            evidence = f"connections: {server.connections}"
+            evidence = _describe_connections(server.connections)
             yield _unverified("is removed while it has clients", f"{endpoint} of {key}", evidence)
     old_pools = {server.source for server in old.servers.values() if server.source}
     for endpoint, server in new.servers.items():

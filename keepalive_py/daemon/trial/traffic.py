@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 
 from keepalive_py.daemon.trial.connections import ConnectionReader
 from keepalive_py.daemon.trial.services import ConfiguredServices
+from keepalive_py.daemon.trial.views import MAX_COUNTED
 from keepalive_py.diagnosis.component import KERNEL_DATAPLANES
 from keepalive_py.diagnosis.half_open import HALF_OPEN, UNPROVEN
 from keepalive_py.diagnosis.handshake_counts import STUCK_TIME
@@ -66,7 +67,10 @@ class Traffic:
         def read() -> None:
             for member, session in self._reader.read(services, services.members(services.blocks)):
                 if session.state not in UNPROVEN:
-                    clients.setdefault(member, []).append(session.client)
+                    addresses = clients.setdefault(member, [])
+                    addresses.append(session.client)
+                    if len(addresses) >= MAX_COUNTED:
+                        self._reader.skip(session)
                 if session.state in flows:
                     flows[session.state][member[0]] += 1
             for member, addresses in clients.items():
@@ -126,6 +130,7 @@ class Traffic:
                     continue
                 if _is_answered(session):
                     completed[member] += 1
+                    self._reader.skip(session)
                     if len(completed) == len(members):
                         break
                 elif session.state in HALF_OPEN or (

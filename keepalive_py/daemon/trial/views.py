@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import CheckConfig, Forwarding, Tunnel
 from keepalive_py.dataclasses import dataclass, field
@@ -12,7 +12,9 @@ from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 
-__all__ = ["Counts", "Election", "NodeView", "ServerPath", "ServerView", "ServiceView"]
+__all__ = ["MAX_COUNTED", "Counts", "Election", "NodeView", "ServerPath", "ServerView", "ServiceView"]
+
+MAX_COUNTED: Final = 2000  # connections of one server that a trial reads
 
 
 class ServerPath(NamedTuple):
