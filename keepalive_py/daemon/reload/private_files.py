@@ -49,7 +49,7 @@ def find_private_file(socket: str, token: str) -> str:
 
 def fill_private_file(socket: str, token: str, content: bytes) -> None:
     """Write the daemon's answer into an empty file. Raises OSError."""
-    descriptor = open_for_writing(find_private_file(socket, token), 0, 0o600)
+    descriptor = open_for_writing(find_private_file(socket, token), os.O_NOFOLLOW)
     with os.fdopen(descriptor, "wb") as file:
         status = os.fstat(descriptor)  # it may have been replaced meanwhile
         _require_private(status)
