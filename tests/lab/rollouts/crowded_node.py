@@ -8,11 +8,12 @@ import itertools
 import json
 import socket
 import struct
+import subprocess
 import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +24,7 @@ from lab.rollouts.site import CONNECT_TIMEOUT, NO_DAMPING, PATIENCE, Site
 
 CROWD = 60_000  # flows of UDP
 CROWDED = ("192.0.2.98", 514)
-NEIGHBOUR_TURN = 3.0  # s; each change of its pool makes the daemon read all connections
+NEIGHBOUR_TURN = 2.0  # s
 TICK = 0.1  # s
 ANSWER_TIMEOUT = 2.0  # s
 MAX_TICKS = 3000
@@ -131,6 +132,8 @@ class CrowdedNode(Site):
         self._start_node(1, file, has_cluster=False)
         self._start_bird(self._switch, 1, "--switch", "switch")
         self.wait_served(file)
+        self._rest = self._stack.enter_context(contextlib.ExitStack())
+        self._rest.enter_context(self._neighbour.resting(0))
 
     def text_of(self, file: str) -> str:
         text = file.replace("bgp_announcer {\n", f"bgp_announcer {{\n{self._announcer_text()}")
@@ -138,9 +141,19 @@ class CrowdedNode(Site):
             text + UNEDITED + self._neighbour.text("192.0.2.99", "lvs_method FNAT", "laddr_group_name others")
         )
 
-    def calm(self) -> contextlib.AbstractContextManager[None]:
-        """The neighbour rests meanwhile, which saves most of the processor time."""
-        return self._neighbour.resting(0)
+    def try_file(self, file: str, seconds: int) -> subprocess.CompletedProcess[str]:
+        """Run a trial. The neighbour stirs for so many seconds from its reload on. Otherwise it rests,
+        because each change of its pool makes the daemon read all connections."""
+        self.write(1, file)
+        with self.daemons[1].log.open() as log, ThreadPoolExecutor(1) as operator:
+            log.read()
+            command = operator.submit(self.ctl, 1, "reload", "--trial", str(seconds))
+            while not command.done() and "Reload complete" not in log.read():
+                time.sleep(TICK)
+            self._rest.close()
+            wait([command], seconds)
+            self._rest.enter_context(self._neighbour.resting(0))
+            return command.result()
 
     def reload(self, file: str) -> bool:
         """Return whether the daemon has accepted the file."""

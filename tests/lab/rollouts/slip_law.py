@@ -30,19 +30,16 @@ def play_slips(node: CrowdedNode, slips: Iterable[tuple[int, Slip]]) -> int:
 
 
 def _play(node: CrowdedNode, slip: Slip) -> tuple[str, list[str]]:
-    with node.calm():
-        with node.visited(min_per_tick=1) as harmed:
-            is_accepted = node.reload(f"# without a trial\n{slip.text}")
-            time.sleep(HARM_TIME if is_accepted else 0)
-        _restore(node, was_harmed=bool(harmed))
-        node.fill()
+    with node.visited(min_per_tick=1) as harmed:
+        is_accepted = node.reload(f"# without a trial\n{slip.text}")
+        time.sleep(HARM_TIME if is_accepted else 0)
+    _restore(node, was_harmed=bool(harmed))
     if not is_accepted:
         return "refused without a trial", []
+    node.fill()
     with node.visited():
-        node.write(1, slip.text)
-        result = node.ctl(1, "reload", "--trial", str(TRIAL_TIME))
-    with node.calm():
-        _restore(node, was_harmed=bool(harmed))
+        result = node.try_file(slip.text, TRIAL_TIME)
+    _restore(node, was_harmed=bool(harmed))
     remarks = [line for line in result.stdout.splitlines() if line.startswith("not verified")]
     details = [f"{count} clients of {application.name} fail" for application, count in harmed.items()]
     details += [" ".join(result.stderr.split())] if result.returncode else remarks
