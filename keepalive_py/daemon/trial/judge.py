@@ -271,7 +271,9 @@ def _has_served(key: ServiceKey, service: ServiceView) -> bool:
 
 
 def _has_gone_down(key: ServiceKey, before: NodeView, after: NodeView) -> bool:
-    return key in before.services and before.services[key].is_up and not after.services[key].is_up
+    """Also if it is up again: its address follows a moment later."""
+    was_down = after.services[key].was_down or not after.services[key].is_up
+    return was_down and key in before.services and before.services[key].is_up
 
 
 def _has_only_stand_ins(service: ServiceView) -> bool:
@@ -557,6 +559,12 @@ def _may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) 
 
 def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
     """`keys` are the services of one address."""
+    if (
+        keys
+        and all(key in after.unaffected for key in keys)
+        and before.services.keys() <= after.services.keys()
+    ):
+        return True
     are_edited_up = all(after.services[key].is_up for key in keys if key not in after.unaffected)
     return are_edited_up and any(_has_gone_down(key, before, after) for key in keys)
 

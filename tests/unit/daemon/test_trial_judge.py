@@ -350,6 +350,12 @@ def test_an_address_is_lost_unless_only_an_unaffected_service_explains_it(web, t
     assert failures(before, node(web, held=WITHDRAWN, more={TLS: tls}, unaffected={TLS})) == ["address_lost"]
 
 
+@pytest.mark.parametrize(("web", "tls"), [(GOOD, replace(GOOD, was_down=True)), (None, GOOD)])
+def test_an_address_may_lag_behind_its_unaffected_service(web, tls):
+    before = node(web, held=ANNOUNCED, more={TLS: GOOD})
+    assert "is held back" in notes(before, node(web, held=WITHDRAWN, more={TLS: tls}, unaffected={TLS}))
+
+
 STANDS_IN = replace(WORKS, is_listed=False)
 
 
