@@ -44,10 +44,10 @@ def write(daemon: KeepalivePy, method: str, scheduler: str = "rr") -> None:
     daemon.config.write_text(text if method == "FNAT" else text.replace("laddr_group_name local", ""))
 
 
-def run_trial(lab: Fullnat, daemon: KeepalivePy) -> tuple[int, str]:
+def run_trial(lab: Fullnat, daemon: KeepalivePy, seconds: int = 4) -> tuple[int, str]:
     """Return the exit status and the output of a trial, during which a client connects."""
     program = Path(sys.executable).with_name("keepalive-ctl")
-    command = [program, "--control", daemon.control, "reload", "--trial", "4"]
+    command = [program, "--control", daemon.control, "reload", "--trial", str(seconds)]
     end = time.monotonic() + LIMIT
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         while process.poll() is None and time.monotonic() < end:
@@ -101,6 +101,16 @@ def test_a_harmless_change_passes_and_a_wrong_method_is_undone(lab, tmp_path, me
         status, output = run_trial(lab, daemon)
         assert status == 1, output
         assert "clients do not get through by NAT" in output
+        assert do_all_servers_answer(lab)
+
+
+def test_a_threshold_that_fills_all_servers_is_undone(lab, tmp_path):
+    with running(lab, tmp_path, "FNAT") as daemon:
+        assert do_all_servers_answer(lab)
+        daemon.config.write_text(daemon.config.read_text().replace("weight 1", "uthreshold 1"))
+        status, output = run_trial(lab, daemon, 60)
+        assert status == 1, output
+        assert "its lower `uthreshold` turns clients away" in output
         assert do_all_servers_answer(lab)
 
 
