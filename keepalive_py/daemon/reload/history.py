@@ -38,8 +38,7 @@ def choose_at_start(options: Options, directory: StateDirectory, load: Load) -> 
     treatment = RULES[state].at_start
     if treatment is Treatment.RUN and not options.last_good:
         return files
-    pin = generations.pin()
-    accepted = generations.newest() if pin is None else generations.find(pin.generation)
+    accepted = _last_accepted(generations, state)
     if accepted is None or (treatment is not Treatment.HOLD and accepted.digest == files.capture.digest):
         return files
     good = load_generation(options, generations, accepted.number, files, why, load)
@@ -49,6 +48,15 @@ def choose_at_start(options: Options, directory: StateDirectory, load: Load) -> 
         return replace(good, pinned=True)
     why = refusal_at_start(options, good, files)
     return replace(good, why=why) if why else files
+
+
+def _last_accepted(generations: Generations, state: State) -> Generation | None:
+    """That is the newest one, unless it was on trial, or an operator has chosen a number."""
+    newest, pin = generations.newest(), generations.pin()
+    pinned = None if pin is None else generations.find(pin.generation)
+    if newest is None or pinned is None:
+        return newest
+    return pinned if state is State.ROLLED_BACK or pinned.digest != newest.digest else newest
 
 
 def _saved_state(files: ConfigSnapshot, generations: Generations) -> tuple[State, str]:

@@ -22,7 +22,7 @@ NEEDS_RESTART = "instance blue\n"
 def service(team, weight):
     port = {"blog": 81, "shop": 82}[team]
     server = f" real_server 10.0.0.1 80 {{\n  weight {weight}\n }}\n"
-    return f"virtual_server 192.0.2.10 {port} {{\n protocol TCP\n lb_kind NAT\n{server}}}\n"
+    return f"virtual_server 192.0.2.10 {port} {{\n protocol TCP\n lb_algo wrr\n lb_kind NAT\n{server}}}\n"
 
 
 def weights(loaded):
