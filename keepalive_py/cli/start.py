@@ -26,7 +26,7 @@ from keepalive_py.system import disk, forked, identity, late_imports, log, log_s
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
 from keepalive_py.system.conditions import Condition, unwritten
-from keepalive_py.system.gc_control import gc_frozen_after
+from keepalive_py.system.gc_control import gc_frozen_after, map_large_blocks
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
 from keepalive_py.system.subprocesses import reset_signals
@@ -86,6 +86,7 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     )
     log.info(f"Configuration file {options.template or options.config_file}")
     options = with_absolute_paths(options)
+    map_large_blocks()
     gc.collect()  # each dataclass with slots leaves its first class behind
     gc.freeze()
     with gc_frozen_after():

@@ -22,10 +22,12 @@ from typing import Final
 
 from keepalive_py.system.switch_interval import short_switch_interval
 
-__all__ = ["gc_frozen_after", "loading_config"]
+__all__ = ["gc_frozen_after", "loading_config", "map_large_blocks"]
 
 THAW_INTERVAL: Final = 64  # loads; a collection takes 0.1 s with 10,000 real servers
 MAX_COLLECTED: Final = 200_000  # new objects; a walk over more would delay the checks
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
+LARGE_BLOCK: Final = 512 * 1024  # bytes; more than the buffer of each read of asyncio
 
 _loads = count(1)
 
@@ -46,6 +48,15 @@ def gc_frozen_after() -> Iterator[None]:
         return_free_pages()
         gc.freeze()
         gc.enable()
+
+
+def map_large_blocks() -> None:
+    """Have glibc return each large block to the kernel when it is freed. By default it raises its thresholds
+    to the largest block so far, such as a file's text, and the heap of each thread then keeps twice that."""
+    with contextlib.suppress(AttributeError):
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(M_MMAP_THRESHOLD, LARGE_BLOCK)
+        mallopt(M_TRIM_THRESHOLD, 2 * LARGE_BLOCK)
 
 
 def return_free_pages() -> None:
