@@ -76,8 +76,10 @@ class Publisher:
                 if is_checked and newest is not None and not turns.is_based_on(newest, base):
                     raise _outdated(newest, base)
                 version = turns.following(newest, self._numbers(), draft)
-                is_way_back = number and (is_insisting or _has_just_run(draft, newest))
-                return turns.as_way_back(version) if is_way_back else version
+                if not number or not (is_insisting or _has_just_run(draft, newest)):
+                    return version
+                replaced = newest.number if newest is not None and newest.is_complete else 0
+                return replace(turns.as_way_back(version), replaces=replaced)
 
             version = await self._write(draft, content, follow)
             if self._local.edit:
@@ -90,7 +92,8 @@ class Publisher:
         self._require_file()
         async with self._publishing:
             undone = self._local.newest
-            good = turns.before_rollout(undone) if undone else None
+            history = {version.number: version for version in await self._versions.all()}
+            good = turns.undo_target(undone, history) if undone else None
             if undone is None or good is None:
                 raise ApiError(409, "nothing-to-undo", "no earlier version has run on all nodes", SEE_HISTORY)
             content = await self._local.text(good.digest)

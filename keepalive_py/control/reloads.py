@@ -19,7 +19,7 @@ class Standing(enum.Enum):
 
     NEW = enum.auto()  # it is judged as any edit
     ACCEPTED = enum.auto()  # the other nodes run it: only a loss on this node refuses it
-    WAY_BACK = enum.auto()  # the nodes return to it: it runs if it can run at all
+    WAY_BACK = enum.auto()  # the nodes return to it: the losses that it had on this node do not count
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,7 @@ class UpgradeRequests:
 async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
     """Return an error of the new program or of the present files, or ""."""
     why = ""
+    await life_cycle.wait_for_trial()
     with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
         try:
             loaded = await reloader.load(ReloadRequest())

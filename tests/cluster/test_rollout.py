@@ -333,11 +333,15 @@ async def test_an_undo_gets_no_trial_and_a_second_one_does_not_restore_the_chang
     assert await put(first, HEAVIER, "--at-once") == 0
     await until_complete(cluster, 2)
     with mock.patch.object(NodeTrial, "watch", side_effect=never):
-        for node in (second, first):
+        for number, node in enumerate((second, first), 3):
             assert await node.ctl("cluster", "config", "undo") == 0
+            await until_complete(cluster, number)
             assert [await each.table() for each in cluster] == [{A: 1, B: 1}] * 3
         assert await first.ctl("cluster", "config", "put", "--version", "2", "--force") == 0
     assert [await each.table() for each in cluster] == [{A: 5, B: 5}] * 3
+    assert await put(first, HEAVIER, "--at-once") == 0  # which only repeats the text
+    assert await first.ctl("cluster", "config", "undo") == 0
+    assert [await each.table() for each in cluster] == [{A: 1, B: 1}] * 3
 
 
 @pytest.mark.parametrize("words", [("cluster", "config", "undo"), ("config", "rollback", "1")])

@@ -13,7 +13,7 @@ from unittest import mock
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.control.reloads import TrialResult
+from keepalive_py.control.reloads import Standing, TrialResult
 from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload import config_requests, reload_checks, reloader
@@ -105,6 +105,8 @@ class ModelDaemon(Component):
         return "a check cannot run" if config is UNUSABLE and self.running.written is not UNUSABLE else ""
 
     async def configure(self, _config):
+        if self.request.standing is not Standing.NEW:
+            self._host.untried.add(self._host.running)
         self._world.on_running(self._host)
         await asyncio.sleep(0.1)
 

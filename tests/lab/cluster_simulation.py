@@ -8,7 +8,7 @@ A history ends with all faults mended. The invariants:
 - The failure of one etcd member removes no server, and no failure takes a healthy pool below its limit.
 - No acknowledged order is lost or undone.
 - At most one node is in maintenance, unless one was forced, or a restore lost a lock that not all nodes knew.
-- All nodes end on the last good version.
+- All nodes end on the last good version. It harms none but a node that was away during its trials.
 """
 
 from __future__ import annotations
@@ -366,7 +366,11 @@ class History:
         final = next((text for text in texts if wanted and digest_of(text.encode()) == wanted.digest), "")
         check(final and not final.startswith(("bad", "invalid")), f"version: the last good one is {final!r}")
         for host in self.hosts:
-            check(not host.fails_with(host.running), f"version: {host.name} runs {host.running!r}")
+            has_followed = host.running == final.encode() and host.running in host.untried
+            check(
+                has_followed or not host.fails_with(host.running),
+                f"version: {host.name} runs {host.running!r}",
+            )
             check(host.membership and not host.membership._rollout.local.trial, "version: a trial is left")
             is_right = host.running == final.encode() == self.world.files[host.path]
             check(

@@ -17,6 +17,7 @@ from unittest import mock
 from keepalive_py.cluster import follower, switch
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.daemon.reload import shared_text
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
@@ -125,6 +126,7 @@ class World:
         logger = SimpleNamespace(error=self.note)
         with (
             without_disk(),
+            mock.patch.object(shared_text, "content_of", self.files.__getitem__),
             mock.patch.object(time, "time", self._unix_time),
             mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
             mock.patch.object(switch_interval, "SLICE_TIME", math.inf),
@@ -153,6 +155,7 @@ class Host:
         self.overrides = Overrides()
         self.drain: Drain | None = None
         world.files.update(dict.fromkeys(self.paths, FIRST_TEXT))
+        self.untried: set[bytes] = set()  # texts that it has taken because the cluster had accepted them
         self.pool: set[str] = set()
         self.membership: Membership | None = None
         self.tasks: list[asyncio.Task[None]] = []

@@ -32,6 +32,7 @@ __all__ = [
     "must_go_back",
     "next_step",
     "target",
+    "undo_target",
     "unnamed_good",
 ]
 
@@ -74,6 +75,7 @@ class Version:
     good_digest: str = ""
     effects: str = ""
     accepted: str = ""
+    replaces: int = 0  # of a way back by `put`: the version to which an undo returns
 
     @property
     def is_way_back(self) -> bool:
@@ -137,9 +139,24 @@ def last_good(newest: Version) -> Version | None:
 
 
 def before_rollout(newest: Version) -> Version | None:
-    """Return the version to which an undo returns. A way back returns to itself, so that the undo of a second
-    operator neither restores the outage nor goes further back."""
+    """Return the version that was the good one while the nodes took `newest`."""
     return last_good(replace(newest, is_complete=False))
+
+
+def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | None:
+    """Return the version to which an undo returns. It passes over versions that have only repeated a text. An
+    undo returns to itself, so that a second operator neither restores the outage nor goes further back."""
+    version, found = newest, None
+    while True:
+        earlier = before_rollout(version)
+        if version.replaces and version.is_complete:
+            earlier = history.get(version.replaces, earlier)
+        if earlier is None:
+            return found
+        is_repeated = bool(newest.digest) and earlier.digest == newest.digest
+        if not is_repeated or earlier.number >= version.number or earlier.number not in history:
+            return earlier
+        version, found = history[earlier.number], earlier
 
 
 def as_way_back(version: Version) -> Version:

@@ -58,7 +58,8 @@ async def content(call: Call) -> Response:
 
 
 async def preview(call: Call) -> Response:
-    return await call.host.cluster_versions().preview(version_number(call))
+    number = version_number(call)
+    return await call.host.cluster_versions().preview(number)
 
 
 async def undo(call: Call) -> Response:

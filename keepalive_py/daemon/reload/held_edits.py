@@ -26,10 +26,11 @@ MAX_KEPT: Final = 20  # edits in each state
 
 @dataclass(frozen=True, slots=True)
 class HeldEdit:
-    """`effects` are those that its trials have shown."""
+    """`before` has the same files as they ran then. `effects` are those that its trials have shown."""
 
     state: State
     edit: Edit
+    before: Edit
     why: str
     effects: tuple[Effect, ...] = ()
 
@@ -45,14 +46,25 @@ class HeldEdit:
         return f"the edit of {files} {verdict}: {self.why}"
 
     def is_in(self, files: WrittenFiles) -> bool:
-        """It is unknown which file of an edit is at fault. If a start judges them again, any one counts."""
+        """It is unknown which file of an edit is at fault, so any one counts. A third text in one of them may
+        be the correction, and ends a verdict that a start cannot examine."""
         lacking = files.lacking(self.edit)
-        if RULES[self.state].at_start is Treatment.JUDGE:
-            return len(lacking) < len(self.edit)
-        return not lacking
+        if len(lacking) == len(self.edit):
+            return False
+        may_be_corrected = not lacking.keys().isdisjoint(files.lacking(self.before))
+        return RULES[self.state].at_start is Treatment.JUDGE or not may_be_corrected
+
+    def is_reverted_in(self, files: WrittenFiles) -> bool:
+        return bool(self.before) and not files.lacking(self.before)
 
     def as_json(self) -> Json:
-        return {"state": self.state.value, "edit": self.edit, "why": self.why, "effects": self.effects}
+        return {
+            "state": self.state.value,
+            "edit": self.edit,
+            "before": self.before,
+            "why": self.why,
+            "effects": self.effects,
+        }
 
 
 class HeldEdits:
@@ -120,6 +132,7 @@ def _parse_edit(saved: Json) -> HeldEdit:
     return HeldEdit(
         State.FAILED if state is State.ON_TRIAL else state,  # the daemon that ran the trial has ended
         {path: typed(digest, str) for path, digest in typed(saved["edit"], dict).items()},
+        {path: typed(digest, str) for path, digest in typed(saved["before"], dict).items()},
         typed(saved["why"], str),
         tuple((str(kind), str(place)) for kind, place in saved["effects"]),
     )

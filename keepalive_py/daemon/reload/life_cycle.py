@@ -7,13 +7,13 @@ a trial belongs to its request. So going back takes away nothing but the change 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from keepalive_py.control.reloads import ChangeTrial, Effect, Reload, ReloadRequest, Standing, TrialResult
-from keepalive_py.daemon.reload.edits import Edit
+from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, Standing, TrialResult
 from keepalive_py.daemon.reload.held_edits import HeldEdit
 from keepalive_py.daemon.reload.history import refusal_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
@@ -46,6 +46,17 @@ TRY_AGAIN: Final = (
 NOTHING_READ: Final = LoadedConfig(None, ())
 
 
+class QueuedReload(Reload):
+    """`last_refusal` is what its operator can have seen."""
+
+    def __init__(
+        self, request: ReloadRequest, last_refusal: RejectedReload | None, *, has_waited: bool
+    ) -> None:
+        super().__init__(request)
+        self.last_refusal = last_refusal
+        self.has_waited = has_waited
+
+
 class LifeCycle:
     """Owns the state of the files. `signalled` asks for a plain reload."""
 
@@ -62,7 +73,7 @@ class LifeCycle:
         self._held = reloader.history.held
         self._signalled = signalled
         self._create_trial = create_trial
-        self._reloads: deque[Reload] = deque()  # the first one is being served
+        self._reloads: deque[QueuedReload] = deque()  # the first one is being served
         self._submitted = asyncio.Event()
 
     # ------------------------------------------------------------ start
@@ -79,6 +90,11 @@ class LifeCycle:
 
     async def on_started(self) -> None:
         """Report and save the first configuration."""
+        files = self._running.loaded.instead_of
+        if self.state is State.FAILED and files is not None:
+            tried = await asyncio.to_thread(self._history.generations.newest)
+            if tried is not None and tried.digest == files.capture.digest:
+                await self._history.mark_failed(tried)
         await self._reloader.on_started()
         if self.state is State.ACCEPTED:
             await self._held.forget_refusals()
@@ -107,13 +123,18 @@ class LifeCycle:
 
     def submit(self, request: ReloadRequest) -> Reload:
         """Have the request served after the earlier ones. It joins an equal one that waits at the end."""
+        self._submitted.set()
         if len(self._reloads) > 1 and self._reloads[-1].request == request:
             return self._reloads[-1]
         if self.state is State.ON_TRIAL and self._reloads and not self._reloads[0].stopped.done():
             log.info("The reload waits for the end of a trial")
-        self._reloads.append(Reload(request))
-        self._submitted.set()
+        self._reloads.append(QueuedReload(request, self.rejected, has_waited=self.is_busy))
         return self._reloads[-1]
+
+    async def wait_for_trial(self) -> None:
+        if self.state is State.ON_TRIAL and self._reloads:
+            log.info("The upgrade waits for the end of a trial")
+            await self._reloads[0].result()
 
     def stop_trials(self, reason: str) -> None:
         """Have the running trial and the waiting ones fail at once."""
@@ -142,7 +163,7 @@ class LifeCycle:
             self._signalled.clear()
             self.submit(ReloadRequest())
 
-    async def _serve(self, reload: Reload) -> TrialResult:
+    async def _serve(self, reload: QueuedReload) -> TrialResult:
         if reload.stopped.done():
             return reload.stopped.result()
         try:
@@ -167,10 +188,10 @@ class LifeCycle:
         except OSError as error:
             return TrialResult(failure=f"{error.filename or request.shared.path}: {error.strerror}")
 
-    async def _reload(self, reload: Reload) -> TrialResult:
+    async def _reload(self, reload: QueuedReload) -> TrialResult:
         request = reload.request
         async with self._reloader.changing():
-            loaded, verdict = await self._read_and_judge(request)
+            loaded, verdict = await self._read_and_judge(reload)
             if verdict.refusal:
                 log.log_diagnostics(() if verdict.pending else loaded.errors)
                 await self._reloader.reread_files()
@@ -183,7 +204,8 @@ class LifeCycle:
 
     # ------------------------------------------------------------ verdicts
 
-    async def _read_and_judge(self, request: ReloadRequest) -> tuple[LoadedConfig, Verdict]:
+    async def _read_and_judge(self, reload: QueuedReload) -> tuple[LoadedConfig, Verdict]:
+        request = reload.request
         try:
             loaded = await self._reloader.read(request)
             objections = await self._objections(request, loaded)
@@ -191,17 +213,26 @@ class LifeCycle:
             return NOTHING_READ, Verdict(str(error))
         except disk.DiskStalled as error:
             return NOTHING_READ, Verdict(evidence_of(error), "mend the disk, and reload")
-        is_way_back = request.standing is Standing.WAY_BACK
-        verdict = await self._reloader.verdict(
+        ask = partial(
+            self._reloader.verdict,
             loaded,
             objections=objections,
-            is_confirmed=request.is_confirmed or is_way_back,
-            shown=None if self.rejected is None or is_way_back else self.rejected.reasons,
             limits_removals=request.standing is Standing.NEW,
         )
+        verdict = await ask(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, objections))
+        if verdict.refusal and request.shared is not None and request.standing is Standing.WAY_BACK:
+            shared = self._reloader.shared_text(request.shared.path)
+            if await asyncio.to_thread(shared.has_run, loaded):
+                verdict = await ask(is_confirmed=True)
         if verdict.remedy == CONFIRM and verdict.reasons == objections:
             verdict = replace(verdict, remedy=TRY_AGAIN)
         return loaded, verdict
+
+    def _shown_to(self, reload: QueuedReload, objections: tuple[Reason, ...]) -> tuple[Reason, ...] | None:
+        """Return the reasons that a confirmation accepts; None for all. A trial may have failed meanwhile."""
+        if reload.last_refusal is not None:
+            return reload.last_refusal.reasons
+        return () if objections and reload.has_waited else None
 
     def failed_trials(self, files: LoadedConfig) -> tuple[Reason, ...]:
         """Return why a plain reload holds these files back, whatever else speaks against them."""
@@ -215,7 +246,9 @@ class LifeCycle:
         if request.generation or request.standing is not Standing.NEW:
             return ()
         if request.shared is not None and (failed := self._failed_in(loaded)):
-            names = await disk.run_reader(partial(self._reloader.names_of, request.shared.path, loaded))
+            names = await disk.run_reader(
+                partial(self._reloader.shared_text(request.shared.path).names_in, loaded)
+            )
             return tuple(Reason(held.summary) for held in failed if names.isdisjoint(held.edit))
         return self.failed_trials(loaded) if request.trial_seconds is None else ()
 
@@ -232,7 +265,7 @@ class LifeCycle:
             for held in self._held.all_in(files.capture):
                 await self._held.discard(held)
         elif state is not State.FAILED:
-            await self._held.add(HeldEdit(state, self._edit_of(files), verdict.refusal))
+            await self._held.add(self._held_as(state, files, verdict.refusal))
         return state
 
     async def _state_after(self, files: LoadedConfig, verdict: Verdict) -> State:
@@ -244,8 +277,9 @@ class LifeCycle:
             return State.FAILED
         return State.NEEDS_RESTART if verdict.needs_restart else State.REFUSED_BY_HOST
 
-    def _edit_of(self, files: LoadedConfig) -> Edit:
-        return self._held.written(files.capture).edit_since(self._held.written(self._running.loaded.capture))
+    def _held_as(self, state: State, files: LoadedConfig, why: str) -> HeldEdit:
+        new, old = self._held.written(files.capture), self._held.written(self._running.loaded.capture)
+        return HeldEdit(state, new.edit_since(old), old.edit_since(new), why)
 
     def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
         self.rejected = RejectedReload.create(loaded, verdict)
@@ -299,7 +333,7 @@ class LifeCycle:
         request, reloader = reload.request, self._reloader
         shown = tuple(dict.fromkeys(effect for held in self._failed_in(files) for effect in held.effects))
         accepted = shown if request.accepts_shown else request.accepted
-        on_trial = HeldEdit(State.ON_TRIAL, self._edit_of(files), INTERRUPTED, shown)
+        on_trial = replace(self._held_as(State.ON_TRIAL, files, INTERRUPTED), effects=shown)
         await self._held.add(on_trial)  # first, so that a crash leaves a verdict
         self.state = State.ON_TRIAL
         trial = await self._begin_trial(request)
@@ -310,12 +344,12 @@ class LifeCycle:
                 return refusal
             await reloader.save(fallback=way_back.generation if on_trial.edit else 0)
             reloader.report_complete()
-        result = await self._watch(trial, reload, seconds, accepted)
+        result = await self._watch(trial.watch(seconds, accepted), reload, on_trial)
         if not result.failure:
             await self._pass(files)
             return result
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
-        failed = HeldEdit(State.FAILED, on_trial.edit, result.failure, result.effects)
+        failed = replace(on_trial, state=State.FAILED, why=result.failure, effects=result.effects)
         await trial.undo(partial(self._fail, files, failed, way_back))
         return result
 
@@ -335,9 +369,10 @@ class LifeCycle:
         )
 
     async def _watch(
-        self, trial: ChangeTrial, reload: Reload, seconds: float, accepted: tuple[Effect, ...]
+        self, verdict: Awaitable[TrialResult], reload: Reload, on_trial: HeldEdit
     ) -> TrialResult:
-        watching = asyncio.create_task(trial.watch(seconds, accepted))
+        watching = asyncio.ensure_future(verdict)
+        attending = start_task(self._attend_to_waiting(reload, on_trial), "the reloads behind a trial")
         try:
             await asyncio.wait((watching, reload.stopped), return_when=asyncio.FIRST_COMPLETED)
             return reload.stopped.result() if reload.stopped.done() else watching.result()
@@ -345,7 +380,21 @@ class LifeCycle:
             log.hold_failure("reload", error)
             return TrialResult(failure=INTERNAL_ERROR)
         finally:
-            await cancel_and_wait([watching])
+            await cancel_and_wait([watching, attending])
+
+    async def _attend_to_waiting(self, reload: Reload, on_trial: HeldEdit) -> None:
+        """Do what cannot wait for the trial: revoke tokens, and go back if the edit has been reverted."""
+        while True:
+            await self._submitted.wait()
+            self._submitted.clear()
+            if len(self._reloads) == 1 or reload.stopped.done():
+                continue
+            with contextlib.suppress(ProgramReplaced, disk.DiskStalled):  # the waiting reload reports them
+                async with self._reloader.changing():
+                    await self._reloader.reread_files()
+                    files = await self._reloader.load(ReloadRequest())
+                if on_trial.is_reverted_in(self._held.written(files.capture)):
+                    reload.stop_trial("an operator has reverted the edit")
 
     async def _pass(self, files: LoadedConfig) -> None:
         async with self._reloader.lock:
@@ -363,4 +412,7 @@ class LifeCycle:
             await self._history.mark_failed(tried)
         self.state = State.FAILED
         refusal = f"its trial has failed, and it is undone: {failed.why}"
-        self._reject(files, Verdict(refusal, TRY_AGAIN, reasons=(*self.failed_trials(files), *self.waived)))
+        self._reject(
+            replace(files, diagnostics=()),
+            Verdict(refusal, TRY_AGAIN, reasons=(*self.failed_trials(files), *self.waived)),
+        )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
@@ -17,7 +16,6 @@ from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.control.reloads import ReloadRequest, Standing
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.edits import WrittenFiles, without_other_edits
 from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
 from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
@@ -30,11 +28,11 @@ from keepalive_py.daemon.reload.reload_checks import (
     judge,
 )
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.daemon.reload.shared_text import SharedText
 from keepalive_py.daemon.status import dump
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.notify.launcher import ScriptCredentials
-from keepalive_py.sources.files import content_of
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import disk, log, log_setup
 from keepalive_py.system.conditions import Condition, unwritten
@@ -50,7 +48,6 @@ if TYPE_CHECKING:
 
 __all__ = ["MAX_LOGGED", "Reloader"]
 
-OTHER_EDITS: Final = "the cluster has changed the shared file, and edits of other files wait for a reload"
 MAX_LOGGED: Final = 20  # changes of a reload in the log
 
 
@@ -207,7 +204,7 @@ class Reloader:
         if request.generation:
             return self._load_generation(request.generation, files)
         if request.shared is not None and request.standing is not Standing.NEW:
-            return self._load_only(request.shared.path, files)
+            return self.shared_text(request.shared.path).load(files)
         return files
 
     def _load_generation(self, number: int, files: LoadedConfig) -> LoadedConfig:
@@ -217,36 +214,8 @@ class Reloader:
             return replace(files, config=None, why=f"generation {number} is gone or damaged")
         return replace(older, pinned=True)
 
-    def _load_only(self, path: str, files: LoadedConfig) -> LoadedConfig:
-        """Return the running configuration with the present text of one file. That text gets no trial, so an
-        edit of another file must not come with it, and a mistake there must not keep it out."""
-        running, state = self.running.loaded, self.history.generations.directory.path
-        names = self.names_of(path, files)
-        edit = WrittenFiles(files.capture, state).edit_since(WrittenFiles(running.capture, state))
-        if names.issuperset(edit):
-            return files
-        capture = files.capture
-        if not names:  # a mistake in an earlier file has ended the reading
-            names = self.names_of(path, running) & running.capture.texts.keys()
-            if not names:
-                return files
-            with disk.using(path):
-                capture = replace(capture, texts={**capture.texts, **dict.fromkeys(names, content_of(path))})
-        snapshot = without_other_edits(capture, running.capture, names, state)
-        loaded = self.load_config(self.options, snapshot, running.known or KnownBlocks())
-        if loaded.capture.digest == files.capture.digest:
-            return files
-        if loaded.config is None:
-            return loaded
-        watched = tuple(dict.fromkeys((*files.watched, *loaded.watched)))
-        return replace(loaded, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
-
-    def names_of(self, path: str, loaded: LoadedConfig) -> set[str]:
-        """Return the names by which a configuration has read a file, also through links. Blocks."""
-        written = WrittenFiles(loaded.capture, self.history.generations.directory.path)
-        with disk.using(path):
-            target = os.path.realpath(path)
-            return {name for name in written.texts if os.path.realpath(name) == target}
+    def shared_text(self, path: str) -> SharedText:
+        return SharedText(path, self.options, self.running.loaded, self.history, self.load_config)
 
     async def verdict(
         self,

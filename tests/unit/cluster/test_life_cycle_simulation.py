@@ -10,7 +10,7 @@ from keepalive_py.cluster.trials import Trials
 from keepalive_py.control.reloads import Standing
 from keepalive_py.daemon.reload.held_edits import HeldEdits
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
-from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.daemon.reload.shared_text import SharedText
 
 
 def test_no_history_has_a_violation():
@@ -22,7 +22,7 @@ def test_no_history_has_a_violation():
     [
         (HeldEdits, "load", lambda _: None, "refused:"),
         (LifeCycle, "failed_trials", lambda *_: (), "refused:"),
-        (Reloader, "_load_only", lambda _, _path, files: files, "refused:"),
+        (SharedText, "load", lambda _, files: files, "refused:"),
         (Trials, "_keep_edit", AsyncMock(), "lost:"),
         (Rollout, "_standing", lambda *_: Standing.NEW, "undo:"),
     ],

@@ -29,6 +29,11 @@ def weights(loaded):
     return [server.weight for vs in loaded.config.virtual_servers for server in vs.real_servers]
 
 
+async def go_back(requests, path):
+    shared = SharedFile(str(path), mock.AsyncMock(return_value=True), Standing.WAY_BACK)
+    return (await requests.submit(ReloadRequest(shared=shared)).result()).failure
+
+
 class Node:
     """A daemon with a file for each team. Its trials wait for their verdict in `verdicts`."""
 
@@ -139,7 +144,7 @@ async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verd
     node.edit("blog", 2)
     trial = await node.begin_trial()
     node.edit("shop", 3)
-    reload = node.requests.submit(ReloadRequest())
+    reload = node.requests.submit(ReloadRequest(is_confirmed=True))  # which has not seen the verdict
     with pytest.raises(ApiError, match="another reload is on trial"):
         await node.requests.try_files(1, confirm=True)
     assert (node.running(), node.at_start()) == ([2, 1], [1, 1])
@@ -173,7 +178,54 @@ async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
 async def test_the_way_back_takes_only_the_shared_file(node, mistake):
     node.edit("blog", 2, mistake)
     node.edit("shop", 3)
-    path = str(node.directory / "team-shop.conf")
-    shared = SharedFile(path, mock.AsyncMock(return_value=True), Standing.WAY_BACK)
-    assert await node.requests.submit(ReloadRequest(shared=shared)).result() == TrialResult()
+    assert await go_back(node.requests, node.directory / "team-shop.conf") == ""
     assert (node.requests.status()["state"], node.running()) == ("edited", [1, 3])
+
+
+async def test_the_way_back_may_have_only_the_losses_that_it_had_here(node):
+    node.runtime.history.generations.kept = 10
+    node.edit("shop", 2, "wrong\n")
+    await node.reload(confirm=True)
+    node.edit("shop", 3)
+    await node.reload()
+    node.edit("shop", 4, "wrong\n")
+    assert "reload refused" in await go_back(node.requests, node.directory / "team-shop.conf")
+    node.edit("shop", 2, "wrong\n")
+    assert (await go_back(node.requests, node.directory / "team-shop.conf"), node.running()) == ("", [1, 2])
+
+
+async def test_the_way_back_takes_the_edit_of_another_file_that_it_needs(node):
+    node.edit("shop", "$WEIGHT")
+    assert "reload refused" in await go_back(node.requests, node.directory / "team-shop.conf")
+    node.edit("blog", 1, "$WEIGHT=7\n")
+    assert (await go_back(node.requests, node.directory / "team-shop.conf"), node.running()) == ("", [1, 7])
+
+
+@pytest.mark.parametrize("edit", [service("blog", 9), "{% broken"])
+async def test_shared_values_go_back_with_the_template_that_runs(tmp_path, edit):
+    template, values = tmp_path / "main.j2", tmp_path / "values.json"
+    template.write_text(service("shop", "{{ weight }}"))
+    values.write_text('{"weight": 1}')
+    async with run_daemon(template=template, values=values, sockets=False) as daemon:
+        template.write_text(edit)
+        values.write_text('{"weight": 2}')
+        assert await go_back(daemon.runtime.backend.config_state(), values) == ""
+        assert weights(daemon.runtime.running.loaded) == [2]
+
+
+async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(node):
+    node.edit("blog", 2)
+    node.edit("shop", 2)
+    await node.try_files(FAILURE)
+    node.edit("shop", 1)
+    assert (await node.reload(), node.at_start()) == ("failed", [1, 1])
+    node.edit("shop", 3)
+    assert await node.reload() == "accepted"
+
+
+async def test_the_reload_of_a_reverted_edit_ends_its_trial(node):
+    node.edit("blog", 2)
+    trial = await node.begin_trial()
+    node.edit("blog", 1)
+    assert (await node.reload(), node.running()) == ("accepted", [1, 1])
+    assert (await trial)["trial"]["state"] == "failed"

@@ -135,6 +135,7 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
         is_followed = is_going_back(newest) and time.monotonic() <= deadline
         if newest["failure"] and is_way_back(newest):
             print_failure("a node cannot go back, and the others do", newest["failure"])
+            print("  hint: mend that there and repeat, or use `config rollback` there", file=sys.stderr)
             return 1
         if newest["failure"] and not is_followed:
             print_failure("stopped, the other nodes stay as they are", newest["failure"])

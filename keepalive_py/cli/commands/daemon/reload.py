@@ -68,12 +68,16 @@ def run(client: Client, args: argparse.Namespace) -> int:
         return print_preview(client.get("/v1/config/preview"), args)
     if args.accept and args.trial is None:
         args.trial = DEFAULT_TRIAL_TIME
+    if client.get("/v1/config").get("state") == "on_trial":
+        print("a trial runs, and reloads wait for it; `config rollback N` ends it", file=sys.stderr)
     reply = client.post(
         "/v1/config/apply", confirm=args.confirm, trial_seconds=args.trial, accept=args.accept or None
     )
     config = wait_finished(client, reply)
-    status = exit_status(config)
     trial = config.get("trial") or NO_VERDICT
+    if args.trial is not None and trial["state"] == "passed":  # any refusal is that of a later request
+        config |= {"refused": None, "pending_confirmation": None}
+    status = exit_status(config)
     has_failed_trial = args.trial is not None and trial["state"] != "passed"
     if args.json:
         print_json(config)

@@ -1,0 +1,115 @@
+"""Load a text of the cluster's shared file that gets no trial: the way back, or what a returning node lacks.
+
+An edit of another file must not come with it untried, and a mistake there must not keep it out. So it joins
+the other files as they run. Only if it does not fit those, it joins them as they are on the disk.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from typing import Final
+
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.config.language.characters import clean_text
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.history import ConfigHistory
+from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
+from keepalive_py.daemon.reload.reload_checks import Reason, judge
+from keepalive_py.daemon.reload.rendering import render_limited
+from keepalive_py.dataclasses import replace
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.sources.files import content_of
+from keepalive_py.system import disk
+
+__all__ = ["SharedText"]
+
+OTHER_EDITS: Final = "the cluster has changed the shared file, and has left out the edits of other files"
+
+
+class SharedText:
+    """The present text of the file `path`, beside the `running` configuration. All methods block."""
+
+    def __init__(
+        self, path: str, options: Options, running: LoadedConfig, history: ConfigHistory, load: Load
+    ) -> None:
+        self._path = path
+        self._options = replace(options, max_removals=None)
+        self._running = running
+        self._generations = history.generations
+        self._held = history.held
+        self._load = load
+
+    def names_in(self, *configs: LoadedConfig) -> set[str]:
+        """Return the names by which they have read the file, also through links."""
+        names = {name for config in configs for name in self._held.written(config.capture).texts}
+        with disk.using(self._path):
+            target = os.path.realpath(self._path)
+            return {name for name in names if os.path.realpath(name) == target}
+
+    def load(self, files: LoadedConfig) -> LoadedConfig:
+        """Return what is to run; `files` is the configuration on the disk."""
+        names = self.names_in(files, self._running)
+        edit = self._held.written(files.capture).edit_since(self._held.written(self._running.capture))
+        if names.issuperset(edit):
+            return files
+        alone = self._load_alone(files.capture, names)
+        if alone.config is not None and alone.capture.digest == files.capture.digest:
+            return files
+        has_failed = any(held.holds_reloads for held in self._held.all_in(files.capture))
+        if not has_failed and not self._fits(alone) and self._fits(files):
+            return files
+        if alone.config is None:
+            return alone
+        watched = tuple(dict.fromkeys((*files.watched, *alone.watched)))
+        return replace(alone, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
+
+    def has_run(self, loaded: LoadedConfig) -> bool:
+        """Return whether this node has run the text before, with each loss that `loaded` would bring."""
+        former = self._last_generation_with(loaded) if loaded.config is not None else None
+        if former is None:
+            return False
+        return self._losses(self._running, loaded).isdisjoint(self._losses(former, loaded))
+
+    def _fits(self, loaded: LoadedConfig) -> bool:
+        verdict = judge(self._options, self._running, loaded)
+        return not verdict.refusal or (not verdict.is_final and self.has_run(loaded))
+
+    def _losses(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
+        return set(judge(self._options, before, after, is_start=True).reasons)
+
+    def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
+        names, texts = self.names_in(loaded), self._held.written(loaded.capture).texts
+        for generation in self._generations.all():
+            snapshot = None if generation.has_failed_trial else self._generations.texts(generation.number)
+            saved = {} if snapshot is None else self._held.written(snapshot).texts
+            if any(saved.get(name) == texts[name] for name in names):
+                return self._load(self._options, snapshot)
+        return None
+
+    def _load_alone(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
+        with disk.using(self._path):
+            content = content_of(self._path)  # a mistake in an earlier file may have ended the reading
+        options, snapshot = self._options, self._with_further_files(files, names)
+        inputs = snapshot.inputs
+        if inputs is None or options.template is None or inputs.texts.keys().isdisjoint(names):
+            snapshot = replace(snapshot, texts={**snapshot.texts, **dict.fromkeys(names, content)})
+        else:
+            inputs = inputs._replace(texts={**inputs.texts, **dict.fromkeys(names, clean_text(content))})
+            result = render_limited(options.template, options.values, node_of(options), inputs=inputs)
+            if result.error is not None:
+                return LoadedConfig(None, (result.error,), capture=files)
+            text = result.text.encode("utf-8", "surrogateescape")
+            snapshot = replace(snapshot, texts={**snapshot.texts, snapshot.main: text}, inputs=result.inputs)
+        return self._load(options, snapshot, self._running.known or KnownBlocks())
+
+    def _with_further_files(self, files: ConfigSnapshot, names: Collection[str]) -> ConfigSnapshot:
+        """Return what runs, and what only the new text may include."""
+        running = self._running.capture
+        further = {path: text for path, text in files.texts.items() if path not in running.problems}
+        matches = dict(files.matches)
+        for pattern, paths in running.matches.items():
+            added = [path for path in matches.get(pattern, ()) if path in names and path not in paths]
+            matches[pattern] = tuple(sorted((*paths, *added))) if added else paths
+        problems = {**files.problems, **running.problems}
+        return replace(running, texts={**further, **running.texts}, problems=problems, matches=matches)
