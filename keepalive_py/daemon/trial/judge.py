@@ -12,6 +12,7 @@ Clients can fake a stuck handshake, so one that completes at the same server ref
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -211,7 +212,7 @@ def _awaits_first_checks(service: ServiceView, view: NodeView) -> bool:
 def _of_emptied_service(key: ServiceKey, old: ServiceView | None, new: ServiceView) -> Iterator[Problem]:
     if old is not None and old.is_up and old.connections:
         what = "has clients, and is left without a server that has a weight"
-        remedy = "give a server a weight; to end the service, drain its servers or remove it"
+        remedy = "give a server a weight; to end the service, remove it, or first drain its servers"
         yield _critical(Problem("service_emptied", what, str(key), _describe_clients(old), remedy))
     elif new.is_changed:
         yield _unverified("has no server with a weight, so its settings were not tried", key)
@@ -223,7 +224,7 @@ def _describe_clients(service: ServiceView) -> str:
 
 
 def _describe_connections(count: int) -> str:
-    return f"connections: {count}" if count < MAX_COUNTED else f"connections: at least {count}"
+    return f"recent connections: {count}" if count < MAX_COUNTED else f"recent connections: at least {count}"
 
 
 def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
@@ -446,17 +447,18 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
 
 def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """To delete a service is meant. But a slip in its address, port or protocol also looks like that."""
-    added = {
-        trait: key
-        for key, service in after.services.items()
-        if key not in before.services
-        for trait in _traits(key, service)
-    }
+    added: dict[object, list[ServiceKey]] = {}  # by name, and by each server
+    for key, service in after.services.items():
+        if key not in before.services:
+            added.setdefault(service.name, []).append(key)
+            for endpoint, server in service.servers.items():
+                for trait in _traits(key, endpoint, server):
+                    added.setdefault(trait, []).append(key)
     for key, service in before.services.items():
         if key in after.services:
             continue
-        successor = next((added[trait] for trait in _traits(key, service) if trait in added), None)
-        if service.connections and successor is not None:
+        successor = _find_successor(key, service, added) if service.connections else None
+        if successor is not None:
             what = f"has clients, and the file turns it into {successor}"
             remedy = "correct its first line; or add the new service first, and remove this one later"
             yield _critical(Problem("service_moved", what, str(key), _describe_clients(service), remedy))
@@ -466,14 +468,23 @@ def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]
             yield _unverified("is removed, and no client of it was seen", key, before.blind_spot)
 
 
-def _traits(key: ServiceKey, service: ServiceView) -> Iterator[object]:
-    """Yield what a service keeps through a slip in its first line."""
-    if service.name:
-        yield service.name
+def _find_successor(
+    key: ServiceKey, service: ServiceView, added: Mapping[object, list[ServiceKey]]
+) -> ServiceKey | None:
+    """Return the new service that has its name, or most of its servers."""
+    if service.name and service.name in added:
+        return added[service.name][0]
+    shared = Counter[ServiceKey]()
     for endpoint, server in service.servers.items():
-        yield endpoint
-        if key.endpoint is not None and server.path.forwarding in (Forwarding.DR, Forwarding.TUN):
-            yield key.endpoint.address, endpoint.address  # its port follows that of the service
+        shared.update({new for trait in _traits(key, endpoint, server) for new in added.get(trait, ())})
+    return next((new for new, count in shared.most_common(1) if 2 * count > len(service.servers)), None)
+
+
+def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator[object]:
+    """Yield what a server keeps through a slip in the first line of its service."""
+    yield endpoint
+    if key.endpoint is not None and server.path.forwarding in (Forwarding.DR, Forwarding.TUN):
+        yield key.endpoint.address, endpoint.address  # its port follows that of the service
 
 
 # ---------------------------------------------------------------- addresses

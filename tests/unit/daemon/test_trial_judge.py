@@ -187,7 +187,8 @@ def test_a_service_with_clients_does_not_move():
     assert failures(node(busy), node(more={TLS: GOOD})) == ["service_moved"]
     assert failures(node(GOOD), node(more={TLS: GOOD})) == []
     assert failures(node(busy), node(more={ELSEWHERE: service(WORKS, WORKS, WORKS)})) == ["service_moved"]
-    other = service(on_port(443, WORKS))
+    assert failures(node(busy), node(more={TLS: service(WORKS)})) == []
+    other = service(on_port(443, WORKS), on_port(443, WORKS))
     assert failures(node(busy), node(more={TLS: other})) == ["service_moved"]  # the port of DR has followed
     assert failures(node(busy), node(more={ELSEWHERE: other})) == []
     named = node(replace(busy, name="shop"))
@@ -393,7 +394,7 @@ def test_an_idle_backup_server_neither_fails_a_change_nor_excuses_it():
 
 def test_a_service_with_clients_may_be_removed_but_not_emptied():
     before = node(replace(BUSY, name="shop", clients=frozenset(CLIENTS[:2])))
-    removal = f"{WEB} (shop): is removed while it has clients (connections: 4, known clients: 2)"
+    removal = f"{WEB} (shop): is removed while it has clients (recent connections: 4, known clients: 2)"
     assert notes(before, node()) == removal
     assert failures(before, node(replace(LOST, is_emptied=True))) == ["service_emptied"]
 
