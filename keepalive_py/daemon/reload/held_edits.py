@@ -54,6 +54,13 @@ class HeldEdit:
         may_be_corrected = not lacking.keys().isdisjoint(files.lacking(self.before))
         return RULES[self.state].at_start is Treatment.JUDGE or not may_be_corrected
 
+    def part_in(self, files: WrittenFiles) -> HeldEdit:
+        """Return the same verdict for just those of its files that still have the edit."""
+        lacking = files.lacking(self.edit)
+        edit = {path: digest for path, digest in self.edit.items() if path not in lacking}
+        before = {path: digest for path, digest in self.before.items() if path in edit}
+        return replace(self, edit=edit, before=before)
+
     def is_reverted_in(self, files: WrittenFiles) -> bool:
         return bool(self.before) and not files.lacking(self.before)
 

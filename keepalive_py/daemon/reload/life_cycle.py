@@ -43,6 +43,7 @@ TRY_AGAIN: Final = (
     "the files still have the edit: correct it, and try it again; "
     "`keepalive-ctl reload --confirm` applies it without a trial"
 )
+LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
 NOTHING_READ: Final = LoadedConfig(None, ())
 
 
@@ -236,7 +237,8 @@ class LifeCycle:
 
     def failed_trials(self, files: LoadedConfig) -> tuple[Reason, ...]:
         """Return why a plain reload holds these files back, whatever else speaks against them."""
-        return tuple(Reason(held.summary) for held in self._failed_in(files))
+        written = self._held.written(files.capture)
+        return tuple(dict.fromkeys(Reason(held.part_in(written).summary) for held in self._failed_in(files)))
 
     def _failed_in(self, files: LoadedConfig) -> list[HeldEdit]:
         return [held for held in self._held.all_in(files.capture) if held.holds_reloads]
@@ -254,6 +256,8 @@ class LifeCycle:
 
     async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:
+            for held in self._failed_in(loaded):  # what is left of a partly reverted edit now stands alone
+                await self._held.add(held.part_in(self._held.written(loaded.capture)))
             self.state = await self.remember_refusal(loaded, verdict)
         self._reject(loaded, verdict)
         return TrialResult(failure=f"reload refused: {verdict.refusal}")
@@ -347,6 +351,8 @@ class LifeCycle:
         result = await self._watch(trial.watch(seconds, accepted), reload, on_trial)
         if not result.failure:
             await self._pass(files)
+            if reloader.options.watch and not on_trial.edit:
+                return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
             return result
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
         failed = replace(on_trial, state=State.FAILED, why=result.failure, effects=result.effects)

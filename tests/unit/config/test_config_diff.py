@@ -154,3 +154,11 @@ def test_lines_of_a_group():
         "- virtual_server_group g: 192.0.2.11 80",
         "+ virtual_server_group g: 192.0.2.12 80",
     ]
+
+
+def test_a_block_of_an_extension_is_compared_by_keyword_and_keeps_its_secrets():
+    old, new = (loaded(f"webhook a {{\nurl http://127.0.0.1/{n}\ntimeout {n}\n}}\n").config for n in (1, 2))
+    assert list(map(str, diff(old, new))) == [
+        "~ webhook: url ******** -> ********",
+        "~ webhook: timeout 1 -> 2",
+    ]

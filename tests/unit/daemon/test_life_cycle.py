@@ -220,6 +220,14 @@ async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(nod
     node.edit("shop", 1)
     assert (await node.reload(), node.at_start()) == ("failed", [1, 1])
     node.edit("shop", 3)
+    assert await node.reload() == "failed"
+
+
+async def test_a_new_text_in_one_file_of_a_failed_edit_may_be_its_correction(node):
+    node.edit("blog", 2)
+    node.edit("shop", 2)
+    await node.try_files(FAILURE)
+    node.edit("shop", 3)
     assert await node.reload() == "accepted"
 
 
@@ -229,3 +237,9 @@ async def test_the_reload_of_a_reverted_edit_ends_its_trial(node):
     node.edit("blog", 1)
     assert (await node.reload(), node.running()) == ("accepted", [1, 1])
     assert (await trial)["trial"]["state"] == "failed"
+
+
+async def test_a_trial_says_that_the_watch_has_loaded_the_edit_before_it(node):
+    reloader = node.runtime.reloader
+    reloader.options = replace(reloader.options, watch=True)
+    assert "--watch" in (await node.try_files(TrialResult()))["trial"]["unverified"][0]
