@@ -197,8 +197,9 @@ class History:
             self.held[host].add(edit)
 
     def _release(self, host):
-        running = host.daemon.texts.items()
-        self.held[host] = {edit for edit in self.held[host] if not edit <= running}
+        """Files that were refused for the sake of a held edit are free once that one is accepted."""
+        accepted = [edit for edit in self.held[host] if edit <= host.daemon.texts.items()]
+        self.held[host] = {edit for edit in self.held[host] if not any(part <= edit for part in accepted)}
 
     def _on_running(self, host):
         texts, request = host.daemon.texts, host.daemon.request

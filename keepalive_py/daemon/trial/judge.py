@@ -491,11 +491,14 @@ def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator
 
 
 def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    on_address: dict[Address, list[ServiceKey]] = {}
     in_use: dict[Address, list[ServiceKey]] = {}
     for key, service in after.services.items():
-        if key.endpoint is not None and not service.is_emptied:
-            in_use.setdefault(key.endpoint.address, []).append(key)
-    emptied = {key.endpoint.address for key in after.services if key.endpoint is not None} - in_use.keys()
+        if key.endpoint is not None:
+            on_address.setdefault(key.endpoint.address, []).append(key)
+            if not service.is_emptied:
+                in_use.setdefault(key.endpoint.address, []).append(key)
+    emptied = on_address.keys() - in_use.keys()
     starting = {
         key.endpoint.address
         for key, service in after.services.items()
@@ -518,7 +521,7 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                     Problem("address_lost", what, where, new.obstacle, "correct its vrrp_instance")
                 )
         elif new.obstacle and not old.obstacle and not new.is_exclusive and address not in emptied:
-            keys = in_use.get(address, [])
+            keys = on_address.get(address, [])
             if _is_lost_by_unaffected_service(keys, before, after):
                 yield _unverified(
                     "is held back by a service that the edit does not concern", where, new.obstacle

@@ -357,6 +357,12 @@ def test_an_address_may_lag_behind_its_unaffected_service(web, tls):
     assert "is held back" in notes(before, node(web, held=WITHDRAWN, more={TLS: tls}, unaffected={TLS}))
 
 
+def test_a_new_service_without_servers_is_blamed_for_the_address_of_its_neighbour():
+    empty = service(is_emptied=True, is_up=False)
+    after = node(GOOD, held=WITHDRAWN, more={TLS: empty}, unaffected={WEB})
+    assert failures(node(GOOD, held=ANNOUNCED), after) == ["address_lost"]
+
+
 STANDS_IN = replace(WORKS, is_listed=False)
 
 
