@@ -107,7 +107,7 @@ class Trials:
             trial = replace(trial, before=interrupted.before, attempts=interrupted.attempts + 1)
         install = partial(self._install, trial, content)
         request = ReloadRequest(
-            shared=SharedFile(self._path, install, standing, trial.before, self._save_quorum),
+            shared=SharedFile(self._path, content, install, standing, trial.before, self._save_quorum),
             trial_seconds=self._settle_time if standing is Standing.NEW else None,
             accepted=decode_effects(version.accepted),
         )
@@ -193,7 +193,9 @@ class Trials:
         previous = await self._local.text(trial.previous)
         configuration = self._switch.configuration
         if previous is not None:
-            shared = SharedFile(self._path, partial(self._put_back, trial, previous), Standing.WAY_BACK)
+            shared = SharedFile(
+                self._path, previous, partial(self._put_back, trial, previous), Standing.WAY_BACK
+            )
             await configuration.submit(ReloadRequest(shared=shared)).result()
         elif trial.is_edit and trial.generation and await self._runs(trial.version):
             # A daemon of an earlier release has ended in the first trial, and has left no verdict.

@@ -30,6 +30,7 @@ class SharedFile:
     services that work before a trial. They are `had_quorum` when an interrupted trial is repeated."""
 
     path: str
+    content: bytes
     install: Callable[[], Awaitable[bool]]
     standing: Standing
     had_quorum: Collection[str] = ()

@@ -17,7 +17,6 @@ from unittest import mock
 from keepalive_py.cluster import follower, switch
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.daemon.reload import shared_text
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
@@ -126,7 +125,6 @@ class World:
         logger = SimpleNamespace(error=self.note)
         with (
             without_disk(),
-            mock.patch.object(shared_text, "content_of", self.files.__getitem__),
             mock.patch.object(time, "time", self._unix_time),
             mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
             mock.patch.object(switch_interval, "SLICE_TIME", math.inf),

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.model import Config
 from keepalive_py.config.redact import redact
 from keepalive_py.control.backend import ReloadState
@@ -22,8 +20,8 @@ from keepalive_py.daemon.reload.reload_checks import (
     Verdict,
 )
 from keepalive_py.daemon.reload.reloader import Reloader
+from keepalive_py.daemon.reload.shared_text import has_text
 from keepalive_py.daemon.reload.states import State
-from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import disk
 from keepalive_py.system.conditions import evidence_of
@@ -207,7 +205,7 @@ class ConfigRequests:
     async def runs_text(self, path: str, content: bytes) -> bool:
         """Raises OSError if the disk does not answer: the file may be read through a link."""
         capture = self._reloader.running.loaded.capture
-        return await disk.run(path, lambda: _has_text(capture, path, content))
+        return await disk.run(path, lambda: has_text(capture, path, content))
 
     async def rollback(self, number: int) -> Json:
         """Reload with generation `number` instead of the files."""
@@ -222,14 +220,3 @@ class ConfigRequests:
         if reload.outcome.cancelled():
             raise unavailable(STOPPING)
         return {"finished": bool(finished), **self.status()}
-
-
-def _has_text(capture: ConfigSnapshot, path: str, content: bytes) -> bool:
-    """A template and its values are kept as text, without a byte order mark or CR."""
-    file = Candidate(path, content)
-    if capture.inputs is not None:
-        for name, text in capture.inputs.texts.items():
-            if file.replaces(name):
-                with contextlib.suppress(UnicodeDecodeError):
-                    return text == clean_text(content)
-    return any(text == content and file.replaces(name) for name, text in capture.texts.items())

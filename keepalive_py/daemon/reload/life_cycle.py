@@ -222,7 +222,7 @@ class LifeCycle:
         )
         verdict = await ask(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, objections))
         if verdict.refusal and request.shared is not None and request.standing is Standing.WAY_BACK:
-            shared = self._reloader.shared_text(request.shared.path)
+            shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
                 verdict = await ask(is_confirmed=True)
         if verdict.remedy == CONFIRM and verdict.reasons == objections:
@@ -247,12 +247,13 @@ class LifeCycle:
         """A trial may try a failed edit again, but a rollout only one of the shared file."""
         if request.generation or request.standing is not Standing.NEW:
             return ()
-        if request.shared is not None and (failed := self._failed_in(loaded)):
-            names = await disk.run_reader(
-                partial(self._reloader.shared_text(request.shared.path).names_in, loaded)
-            )
-            return tuple(Reason(held.summary) for held in failed if names.isdisjoint(held.edit))
-        return self.failed_trials(loaded) if request.trial_seconds is None else ()
+        if request.shared is None:
+            return self.failed_trials(loaded) if request.trial_seconds is None else ()
+        shared = self._reloader.shared_text(request.shared)
+        if await disk.run_reader(partial(shared.is_overwritten_in, loaded)):
+            return (Reason(f"{request.shared.path} was edited just when the version arrived"),)
+        names = await disk.run_reader(partial(shared.names_in, loaded))
+        return tuple(Reason(held.summary) for held in self._failed_in(loaded) if names.isdisjoint(held.edit))
 
     async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:

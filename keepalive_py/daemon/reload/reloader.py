@@ -13,7 +13,7 @@ from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.tools.diff import Change, diff
-from keepalive_py.control.reloads import ReloadRequest, Standing
+from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
@@ -204,7 +204,7 @@ class Reloader:
         if request.generation:
             return self._load_generation(request.generation, files)
         if request.shared is not None and request.standing is not Standing.NEW:
-            return self.shared_text(request.shared.path).load(files)
+            return self.shared_text(request.shared).load(files)
         return files
 
     def _load_generation(self, number: int, files: LoadedConfig) -> LoadedConfig:
@@ -214,8 +214,8 @@ class Reloader:
             return replace(files, config=None, why=f"generation {number} is gone or damaged")
         return replace(older, pinned=True)
 
-    def shared_text(self, path: str) -> SharedText:
-        return SharedText(path, self.options, self.running.loaded, self.history, self.load_config)
+    def shared_text(self, shared: SharedFile) -> SharedText:
+        return SharedText(shared, self.options, self.running.loaded, self.history, self.load_config)
 
     async def verdict(
         self,

@@ -6,34 +6,37 @@ the other files as they run. Only if it does not fit those, it joins them as the
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Collection
 from typing import Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.characters import clean_text
+from keepalive_py.control.reloads import SharedFile
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
 from keepalive_py.daemon.reload.reload_checks import Reason, judge
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
-from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk
 
-__all__ = ["SharedText"]
+__all__ = ["SharedText", "has_text"]
 
 OTHER_EDITS: Final = "the cluster has changed the shared file, and has left out the edits of other files"
 
 
 class SharedText:
-    """The present text of the file `path`, beside the `running` configuration. All methods block."""
+    """The text of a version, beside the `running` configuration. All methods block."""
 
     def __init__(
-        self, path: str, options: Options, running: LoadedConfig, history: ConfigHistory, load: Load
+        self, shared: SharedFile, options: Options, running: LoadedConfig, history: ConfigHistory, load: Load
     ) -> None:
-        self._path = path
+        self._path = shared.path
+        self._content = shared.content
         self._options = replace(options, max_removals=None)
         self._running = running
         self._generations = history.generations
@@ -47,17 +50,22 @@ class SharedText:
             target = os.path.realpath(self._path)
             return {name for name in names if os.path.realpath(name) == target}
 
+    def is_overwritten_in(self, files: LoadedConfig) -> bool:
+        """Return whether an operator has saved the file between its installation and this reading."""
+        return bool(self.names_in(files)) and not has_text(files.capture, self._path, self._content)
+
     def load(self, files: LoadedConfig) -> LoadedConfig:
         """Return what is to run; `files` is the configuration on the disk."""
         names = self.names_in(files, self._running)
         edit = self._held.written(files.capture).edit_since(self._held.written(self._running.capture))
-        if names.issuperset(edit):
+        is_overwritten = self.is_overwritten_in(files)
+        if names.issuperset(edit) and not is_overwritten:
             return files
         alone = self._load_alone(files.capture, names)
         if alone.config is not None and alone.capture.digest == files.capture.digest:
             return files
         has_failed = any(held.holds_reloads for held in self._held.all_in(files.capture))
-        if not has_failed and not self._fits(alone) and self._fits(files):
+        if not has_failed and not is_overwritten and not self._fits(alone) and self._fits(files):
             return files
         if alone.config is None:
             return alone
@@ -88,8 +96,7 @@ class SharedText:
         return None
 
     def _load_alone(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
-        with disk.using(self._path):
-            content = content_of(self._path)  # a mistake in an earlier file may have ended the reading
+        content = self._content
         options, snapshot = self._options, self._with_further_files(files, names)
         inputs = snapshot.inputs
         if inputs is None or options.template is None or inputs.texts.keys().isdisjoint(names):
@@ -113,3 +120,14 @@ class SharedText:
             matches[pattern] = tuple(sorted((*paths, *added))) if added else paths
         problems = {**files.problems, **running.problems}
         return replace(running, texts={**further, **running.texts}, problems=problems, matches=matches)
+
+
+def has_text(capture: ConfigSnapshot, path: str, content: bytes) -> bool:
+    """A template and its values are kept as text, without a byte order mark or CR."""
+    file = Candidate(path, content)
+    if capture.inputs is not None:
+        for name, text in capture.inputs.texts.items():
+            if file.replaces(name):
+                with contextlib.suppress(UnicodeDecodeError):
+                    return text == clean_text(content)
+    return any(text == content and file.replaces(name) for name, text in capture.texts.items())

@@ -30,7 +30,7 @@ def weights(loaded):
 
 
 async def go_back(requests, path):
-    shared = SharedFile(str(path), mock.AsyncMock(return_value=True), Standing.WAY_BACK)
+    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), Standing.WAY_BACK)
     return (await requests.submit(ReloadRequest(shared=shared)).result()).failure
 
 
@@ -170,7 +170,9 @@ async def test_a_refused_reload_is_not_watched(node):
 
 async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
     install = mock.AsyncMock(side_effect=OSError(30, "Read-only file system"))
-    reload = node.requests.submit(ReloadRequest(shared=SharedFile("/shared.conf", install, Standing.NEW)))
+    reload = node.requests.submit(
+        ReloadRequest(shared=SharedFile("/shared.conf", b"", install, Standing.NEW))
+    )
     assert (await reload.result()).failure == "/shared.conf: Read-only file system"
 
 
@@ -243,3 +245,12 @@ async def test_a_trial_says_that_the_watch_has_loaded_the_edit_before_it(node):
     reloader = node.runtime.reloader
     reloader.options = replace(reloader.options, watch=True)
     assert "--watch" in (await node.try_files(TrialResult()))["trial"]["unverified"][0]
+
+
+@pytest.mark.parametrize(("standing", "end"), [(Standing.NEW, [1, 1]), (Standing.WAY_BACK, [1, 2])])
+async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, standing, end):
+    node.edit("shop", 3)
+    path, version = str(node.directory / "team-shop.conf"), service("shop", 2).encode()
+    shared = SharedFile(path, version, mock.AsyncMock(return_value=True), standing)
+    await node.requests.submit(ReloadRequest(shared=shared)).result()
+    assert node.running() == end
