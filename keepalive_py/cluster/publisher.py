@@ -57,9 +57,8 @@ class Publisher:
         self._require_file()
         number, is_forced = request["version"], bool(request.get("force"))
         async with self._publishing:
-            base = (
-                self._trials.base
-            )  # before the file is read: a version that arrives meanwhile is not its base
+            # Before the file is read: a version that arrives meanwhile is not its base.
+            base, replaced_edit = self._trials.base, self._local.edit
             content = await self._requested_content(number)
             draft = self._draft(content, by, request["reason"], at_once=request["at_once"])
             is_checked = not number and not is_forced
@@ -82,7 +81,7 @@ class Publisher:
                 return replace(turns.as_way_back(version), replaces=replaced)
 
             version = await self._write(draft, content, follow)
-            if self._local.edit:
+            if replaced_edit and self._local.edit == replaced_edit:  # a later one is another operator's
                 self._local.edit = ""
                 await self._local.save()
             return version

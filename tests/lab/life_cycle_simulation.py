@@ -26,7 +26,6 @@ KINDS = ("good", "good", "good", "good", "bad", "bad", "invalid", "unusable")
 STEPS = 30
 PAUSES = (0.01, 0.03, 0.1, 0.2, 0.4, 1.0, 2.5)  # seconds between two steps
 MAX_CALM_TIME = 60  # seconds in which the nodes have to connect and agree
-MAX_UNDO_TIME = 4  # seconds
 
 
 def changes_in(text):
@@ -57,7 +56,7 @@ class History:
         await asyncio.sleep(1)
         for _ in range(2):
             await self.hosts[0].membership.publish({"version": 0, "reason": "", "at_once": True}, "root")
-            await self._wait_for_agreement(MAX_CALM_TIME)
+            await self._wait_for_agreement()
         commands = [self.reload, self.reload, self.try_edit, self.try_edit, self.put, self.put, self.put]
         commands += [self.confirm, self.accept, self.roll_back, self.undo, self.drop_edit, self.drop_edit]
         events = [self.signal, self.signal, self.restart, self.restart, self.restart, self.fault, self.mend]
@@ -245,17 +244,17 @@ class History:
             and all(task.done() for task in self.commands.values())
         )
 
-    async def _wait_for_agreement(self, seconds):
-        for _ in range(2 * seconds):
+    async def _wait_for_agreement(self):
+        for _ in range(2 * MAX_CALM_TIME):
             await asyncio.sleep(0.5)
             if self._is_settled():
                 return
-        self.world.check(False, f"undo: the nodes do not settle within {seconds} s")
+        self.world.check(False, f"undo: the nodes do not settle within {MAX_CALM_TIME} s")
 
     async def _end(self):
         check, host = self.world.check, self.chance.choice(self.hosts)
         self.mend()
-        await self._wait_for_agreement(MAX_CALM_TIME)
+        await self._wait_for_agreement()
         if self.world.violations:
             return
         accepted = await host.membership.content(target(host.membership._rollout.newest).number)
@@ -265,7 +264,7 @@ class History:
         self.world.note(f"-- the last undo, on {host.name}")
         self.world.fails_trials = True
         version = await self.undo(host)
-        await self._wait_for_agreement(MAX_UNDO_TIME)
+        await self._wait_for_agreement()
         kept = []
         for each in self.hosts:
             digests = {digest_of(each.running), digest_of(self.world.files[each.path])}

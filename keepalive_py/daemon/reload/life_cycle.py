@@ -197,10 +197,10 @@ class LifeCycle:
                 log.log_diagnostics(() if verdict.pending else loaded.errors)
                 await self._reloader.reread_files()
                 return await self._refuse(request, loaded, verdict)
-            if loaded.instead_of is None:
-                await self._held.forget_refusals()
             if request.trial_seconds is None:
                 return await self._apply(request, loaded, verdict) or await self._accept(request, loaded)
+            if loaded.instead_of is None:
+                await self._held.forget_refusals()  # now, since a later refusal is that of later files
         return await self._try(reload, request.trial_seconds, loaded, verdict)
 
     # ------------------------------------------------------------ verdicts
@@ -250,8 +250,6 @@ class LifeCycle:
         if request.shared is None:
             return self.failed_trials(loaded) if request.trial_seconds is None else ()
         shared = self._reloader.shared_text(request.shared)
-        if await disk.run_reader(partial(shared.is_overwritten_in, loaded)):
-            return (Reason(f"{request.shared.path} was edited just when the version arrived"),)
         names = await disk.run_reader(partial(shared.names_in, loaded))
         return tuple(Reason(held.summary) for held in self._failed_in(loaded) if names.isdisjoint(held.edit))
 
@@ -326,6 +324,7 @@ class LifeCycle:
         elif loaded.instead_of is not None:
             self._describe_files(loaded.instead_of, otherwise=State.EDITED)
         else:
+            await self._held.forget_refusals()
             self.state = State.ACCEPTED
         self._reloader.report_complete()
         return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
@@ -407,7 +406,7 @@ class LifeCycle:
         async with self._reloader.lock:
             await self._reloader.save()
         await self._held.release(files.capture)
-        self.state = State.ACCEPTED
+        self.state = State.ACCEPTED if files.instead_of is None else State.EDITED
         log.info("The reload has passed its trial")
 
     async def _fail(self, files: LoadedConfig, failed: HeldEdit, way_back: LoadedConfig) -> None:

@@ -13,7 +13,7 @@ from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.tools.diff import Change, diff
-from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing
+from keepalive_py.control.reloads import ReloadRequest, SharedFile
 from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import ConfigHistory, load_generation
@@ -203,7 +203,7 @@ class Reloader:
         files = self.load_config(self.options, known=self.running.loaded.known or KnownBlocks())
         if request.generation:
             return self._load_generation(request.generation, files)
-        if request.shared is not None and request.standing is not Standing.NEW:
+        if request.shared is not None:
             return self.shared_text(request.shared).load(files)
         return files
 

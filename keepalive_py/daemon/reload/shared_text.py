@@ -1,7 +1,8 @@
-"""Load a text of the cluster's shared file that gets no trial: the way back, or what a returning node lacks.
+"""Load a version of the shared file. With a trial, it joins the other files as they are on the disk.
 
-An edit of another file must not come with it untried, and a mistake there must not keep it out. So it joins
-the other files as they run. Only if it does not fit those, it joins them as they are on the disk.
+The way back and a returning node get no trial. An edit of another file must not come with them untried, and a
+mistake there must not keep them out. So their text joins the other files as they run, unless it fits only
+those on the disk.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.characters import clean_text
-from keepalive_py.control.reloads import SharedFile
+from keepalive_py.control.reloads import SharedFile, Standing
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.history import ConfigHistory
@@ -37,6 +38,7 @@ class SharedText:
     ) -> None:
         self._path = shared.path
         self._content = shared.content
+        self._gets_trial = shared.standing is Standing.NEW
         self._options = replace(options, max_removals=None)
         self._running = running
         self._generations = history.generations
@@ -50,7 +52,7 @@ class SharedText:
             target = os.path.realpath(self._path)
             return {name for name in names if os.path.realpath(name) == target}
 
-    def is_overwritten_in(self, files: LoadedConfig) -> bool:
+    def _is_overwritten_in(self, files: LoadedConfig) -> bool:
         """Return whether an operator has saved the file between its installation and this reading."""
         return bool(self.names_in(files)) and not has_text(files.capture, self._path, self._content)
 
@@ -58,8 +60,8 @@ class SharedText:
         """Return what is to run; `files` is the configuration on the disk."""
         names = self.names_in(files, self._running)
         edit = self._held.written(files.capture).edit_since(self._held.written(self._running.capture))
-        is_overwritten = self.is_overwritten_in(files)
-        if names.issuperset(edit) and not is_overwritten:
+        is_overwritten = self._is_overwritten_in(files)
+        if (self._gets_trial or names.issuperset(edit)) and not is_overwritten:
             return files
         alone = self._load_alone(files.capture, names)
         if alone.config is not None and alone.capture.digest == files.capture.digest:

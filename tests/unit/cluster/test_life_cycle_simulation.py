@@ -14,7 +14,8 @@ from keepalive_py.daemon.reload.shared_text import SharedText
 
 
 def test_no_history_has_a_violation():
-    assert {seed: violations for seed in range(40) if (violations := simulate(seed).violations)} == {}
+    seeds = (*range(40), 2562, 2590)  # in those two, an operator saves the file just as a version arrives
+    assert {seed: violations for seed in seeds if (violations := simulate(seed).violations)} == {}
 
 
 @pytest.mark.parametrize(

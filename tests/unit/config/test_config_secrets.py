@@ -67,7 +67,7 @@ def config_of(text: str) -> Config:
 def test_no_output_of_a_configuration_shows_a_secret() -> None:
     old, new = config_of(TEXT), config_of(TEXT.replace("Xyzzy", "Plugh"))
     changes = [str(change) for change in diff(old, new)]
-    assert len(changes) == 5
+    assert len(changes) == 6
     assert f"~ bfd_instance tor1: password 1 {HIDDEN} -> 1 {HIDDEN}" in changes
     outputs = [write(old), json.dumps(as_plain(old)), repr(old), "\n".join(changes)]
     assert write(old).count(HIDDEN) == 6

@@ -247,10 +247,10 @@ async def test_a_trial_says_that_the_watch_has_loaded_the_edit_before_it(node):
     assert "--watch" in (await node.try_files(TrialResult()))["trial"]["unverified"][0]
 
 
-@pytest.mark.parametrize(("standing", "end"), [(Standing.NEW, [1, 1]), (Standing.WAY_BACK, [1, 2])])
-async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, standing, end):
+@pytest.mark.parametrize("standing", Standing)
+async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, standing):
     node.edit("shop", 3)
     path, version = str(node.directory / "team-shop.conf"), service("shop", 2).encode()
     shared = SharedFile(path, version, mock.AsyncMock(return_value=True), standing)
     await node.requests.submit(ReloadRequest(shared=shared)).result()
-    assert node.running() == end
+    assert node.running() == [1, 2]
