@@ -65,6 +65,7 @@ class KernelSource(Sockets):
         self._wanted = Objects()
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
         self._heartbeat: Heartbeat | None = None
+        self._mark = 0  # of its packets
         self._pause = POLL_INTERVAL
         self._beat_at = 0.0
 
@@ -82,9 +83,6 @@ class KernelSource(Sockets):
                 self._base, self._shape = await asyncio.to_thread(self._build, config, blocks, members.by_way)
             self._members = members
             self._released = None
-            if self._heartbeat is not None:  # its mark may change
-                self._heartbeat.close()
-                self._heartbeat = None
         if released != self._released:
             self._wanted = rules.with_released(self._base, released)
             self._released = released
@@ -92,8 +90,14 @@ class KernelSource(Sockets):
         if self._reader is None and self._table.kernel is not None:
             self._reader = NamedTable(CLIENTS_TABLE, self._namespace)
             self._reader.codec = self._table.kernel.codec
-        if any(service.vs.redispatch for service in members.services):
-            mark = 1 << config.global_defs.mark_bit
+        # Only now: the old heartbeat has to go on while the table is written, which can take seconds.
+        mark = 1 << config.global_defs.mark_bit
+        redispatches = any(service.vs.redispatch for service in members.services)
+        if self._heartbeat is not None and (mark != self._mark or not redispatches):
+            self._heartbeat.close()
+            self._heartbeat = None
+        if redispatches:
+            self._mark = mark
             self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
             if self._keeper.is_restoring_services:  # the test would repair this table before them
                 return

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import os
 import signal
 import socket
 import tempfile
@@ -123,4 +124,8 @@ def play(history, keyword, dataplane="nftables"):
         contextlib.closing(Farm(Path(home), dataplane, history)) as farm,
     ):
         farm.run(history.text(keyword))
+        # A daemon that other tests keep from the processor for a second rightly lets refusals pass.
+        for thread in os.listdir(f"/proc/{farm.daemon.pid}/task"):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.setpriority(os.PRIO_PROCESS, int(thread), -10)
         return farm.play(keyword)

@@ -442,6 +442,19 @@ async def test_a_heartbeat_that_is_not_heard_is_an_error_unless_something_else_e
             await node.keep()
 
 
+async def test_the_heartbeat_goes_on_while_new_rules_are_written(node, monkeypatch):
+    await node.start(service("redispatch"))
+    write, open_meanwhile = KeptTable.write, []
+
+    async def write_and_look(*arguments):
+        open_meanwhile.append(len(node.heartbeats))
+        await write(*arguments)
+
+    monkeypatch.setattr(KeptTable, "write", write_and_look)
+    await node.reload(service("redispatch", server="10.0.0.2 8080"))
+    assert open_meanwhile == [1]
+
+
 async def test_the_packets_of_dpvs_cannot_be_observed(node):
     with pytest.raises(KeepaliveError, match="does not see the packets of the dataplane dpvs"):
         await node.start(service("redispatch"), "dpvs")
