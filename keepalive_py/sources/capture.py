@@ -43,16 +43,18 @@ class ConfigSnapshot:
             digest.update(text)
         return digest.hexdigest()[:16]
 
-    def texts_without_pools(self, state_directory: str) -> dict[str, bytes]:
-        """Return what operators have written. Registered servers are live state, and change by themselves."""
-        texts = {path: text for path, text in self.texts.items() if not is_pool_file(path, state_directory)}
+    def source_texts(self) -> dict[str, bytes]:
+        """Return the texts, with the inputs of a template in place of its output."""
+        texts = dict(self.texts)
         if self.inputs is not None:
             texts.pop(self.main, None)
             texts |= {path: _encoded(text) for path, text in self.inputs.texts.items()}
         return texts
 
     def digest_without_pools(self, state_directory: str) -> str:
-        texts = self.texts_without_pools(state_directory)
+        """Hash what operators have written. Registered servers are live state, and change by themselves."""
+        pools = {path for path in self.texts if is_pool_file(path, state_directory)}
+        texts = {path: text for path, text in self.source_texts().items() if path not in pools}
         return self.digest if texts == self.texts else ConfigSnapshot(self.main, texts=texts).digest
 
     def as_json(self) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.sources.registered import is_pool_file
 from keepalive_py.sources.rendered import is_bundled
 
 __all__ = ["Edit", "WrittenFiles"]
@@ -15,17 +16,22 @@ ABSENT: Final = ""  # the digest of a file that is not read
 
 
 class WrittenFiles:
-    """The files of a snapshot that operators write. Registered servers and our own templates change by
-    themselves."""
+    """The files from which a snapshot was read or rendered."""
 
     def __init__(self, capture: ConfigSnapshot, state_directory: str) -> None:
-        texts = capture.texts_without_pools(state_directory)
-        self.texts = {path: text for path, text in texts.items() if not is_bundled(path)}
+        self.texts = capture.source_texts()
+        self._state_directory = state_directory
         self._digests: dict[str, str] = {}
 
     def edit_since(self, before: WrittenFiles) -> Edit:
+        """Leave out registered servers and our own templates, which change by themselves. Blocks."""
         paths = sorted({*self.texts, *before.texts})
-        return {path: self._digest(path) for path in paths if self.texts.get(path) != before.texts.get(path)}
+        changed = [path for path in paths if self.texts.get(path) != before.texts.get(path)]
+        return {
+            path: self._digest(path)
+            for path in changed
+            if not is_bundled(path) and not is_pool_file(path, self._state_directory)
+        }
 
     def lacking(self, edit: Edit) -> Edit:
         """Return the part of an edit that these files do not have."""

@@ -268,7 +268,7 @@ class LifeCycle:
             for held in self._held.all_in(files.capture):
                 await self._held.discard(held)
         elif state is not State.FAILED:
-            await self._held.add(self._held_as(state, files, verdict.refusal))
+            await self._held.add(await self._held_as(state, files, verdict.refusal))
         return state
 
     async def _state_after(self, files: LoadedConfig, verdict: Verdict) -> State:
@@ -280,9 +280,9 @@ class LifeCycle:
             return State.FAILED
         return State.NEEDS_RESTART if verdict.needs_restart else State.REFUSED_BY_HOST
 
-    def _held_as(self, state: State, files: LoadedConfig, why: str) -> HeldEdit:
+    async def _held_as(self, state: State, files: LoadedConfig, why: str) -> HeldEdit:
         new, old = self._held.written(files.capture), self._held.written(self._running.loaded.capture)
-        return HeldEdit(state, new.edit_since(old), old.edit_since(new), why)
+        return await asyncio.to_thread(lambda: HeldEdit(state, new.edit_since(old), old.edit_since(new), why))
 
     def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
         self.rejected = RejectedReload.create(loaded, verdict)
@@ -337,7 +337,7 @@ class LifeCycle:
         request, reloader = reload.request, self._reloader
         shown = tuple(dict.fromkeys(effect for held in self._failed_in(files) for effect in held.effects))
         accepted = shown if request.accepts_shown else request.accepted
-        on_trial = replace(self._held_as(State.ON_TRIAL, files, INTERRUPTED), effects=shown)
+        on_trial = replace(await self._held_as(State.ON_TRIAL, files, INTERRUPTED), effects=shown)
         await self._held.add(on_trial)  # first, so that a crash leaves a verdict
         self.state = State.ON_TRIAL
         trial = await self._begin_trial(request)

@@ -14,7 +14,7 @@ from keepalive_py.daemon.reload.shared_text import SharedText
 
 
 def test_no_history_has_a_violation():
-    seeds = (*range(40), 2562, 2590)  # in those two, an operator saves the file just as a version arrives
+    seeds = (*range(40), 2590, 4768)  # in those two, a version replaces an edit whose `put` still waits
     assert {seed: violations for seed in seeds if (violations := simulate(seed).violations)} == {}
 
 
