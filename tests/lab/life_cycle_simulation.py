@@ -41,6 +41,7 @@ class History:
         self.commands = {}  # the task of each operator
         self.edits = 0
         self.shared_edits = set()
+        self.last_shared_edit = {}  # by host
         self.ran = {}  # the texts that have run last, by host
         self.held = defaultdict(set)  # the edits that must not run, by host; each is a set of texts
         self.acknowledged = {}  # the text of each own file
@@ -162,7 +163,9 @@ class History:
     async def put(self, host, _path):
         change = self._edit(host.path).split()[-1]
         self.shared_edits.add(change)
+        self.last_shared_edit[host] = change
         await asyncio.sleep(self.chance.choice((0, 0, 0.5)))
+        change = self.last_shared_edit[host]  # the command is about the file, whoever has saved it last
         request = {"version": 0, "reason": "", "at_once": self.chance.random() < 0.2}
         undos = self.undos
         version = await host.membership.publish(request, "root")

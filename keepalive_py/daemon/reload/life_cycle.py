@@ -403,9 +403,9 @@ class LifeCycle:
                     reload.stop_trial("an operator has reverted the edit")
 
     async def _pass(self, files: LoadedConfig) -> None:
+        await self._held.release(files.capture)  # first, or a crash could leave a verdict on what runs
         async with self._reloader.lock:
             await self._reloader.save()
-        await self._held.release(files.capture)
         self.state = State.ACCEPTED if files.instead_of is None else State.EDITED
         log.info("The reload has passed its trial")
 
