@@ -27,7 +27,9 @@ SEE_HISTORY: Final = "see `keepalive-ctl cluster config history`"
 
 
 class Publisher:
-    """`numbers` returns those of the versions that nodes run. Methods raise ApiError, EtcdError, OSError."""
+    """Writes new versions to etcd.
+
+    `numbers` returns those of the versions that nodes run. Methods raise ApiError, EtcdError, OSError."""
 
     def __init__(
         self,
@@ -55,10 +57,12 @@ class Publisher:
     async def publish(self, request: Mapping[str, Any], by: str) -> Version:
         """Publish the file of this node, or an older version, for all nodes."""
         self._require_file()
-        number, is_forced = request["version"], bool(request.get("force"))
+        number = request["version"]
+        is_forced = bool(request.get("force"))
         async with self._publishing:
             # Before the file is read: a version that arrives meanwhile is not its base.
-            base, replaced_edit = self._trials.base, self._local.edit
+            base = self._trials.base
+            replaced_edit = self._local.edit
             content = await self._requested_content(number)
             draft = self._draft(content, by, request["reason"], at_once=request["at_once"])
             is_checked = not number and not is_forced
@@ -128,7 +132,8 @@ class Publisher:
         self, draft: Version, content: bytes, follow: Callable[[Version | None], Version]
     ) -> Version:
         """Publish what `follow` makes of the newest version, unless the nodes are taking the same already."""
-        packed, version = await pack(content), draft
+        packed = await pack(content)
+        version = draft
 
         def choose(value: str | None) -> Change | None:
             nonlocal version

@@ -26,7 +26,9 @@ MAX_KEPT: Final = 20  # edits in each state
 
 @dataclass(frozen=True, slots=True)
 class HeldEdit:
-    """`before` has the same files as they ran then. `effects` are those that its trials have shown."""
+    """An edit with its verdict.
+
+    `before` has the same files as they ran then. `effects` are those that its trials have shown."""
 
     state: State
     edit: Edit
@@ -75,7 +77,7 @@ class HeldEdit:
 
 
 class HeldEdits:
-    """Without a state directory they last until the daemon ends."""
+    """The held edits of this node. Without a state directory they last until the daemon ends."""
 
     def __init__(self, directory: StateDirectory) -> None:
         self._directory = directory

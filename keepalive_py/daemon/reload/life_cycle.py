@@ -48,7 +48,7 @@ NOTHING_READ: Final = LoadedConfig(None, ())
 
 
 class QueuedReload(Reload):
-    """`last_refusal` is what its operator can have seen."""
+    """A request in the queue. `last_refusal` is what its operator can have seen."""
 
     def __init__(
         self, request: ReloadRequest, last_refusal: RejectedReload | None, *, has_waited: bool
@@ -103,7 +103,8 @@ class LifeCycle:
 
     def _describe_files(self, files: LoadedConfig, otherwise: State) -> None:
         """Take the state of files that do not run, and show the reasons as their refusal did."""
-        loaded, options = self._running.loaded, self._reloader.options
+        loaded = self._running.loaded
+        options = self._reloader.options
         held = self._held.find(files.capture)
         self.state = otherwise if held is None else held.state
         if held is None and otherwise is not State.REFUSED:
@@ -281,7 +282,8 @@ class LifeCycle:
         return State.NEEDS_RESTART if verdict.needs_restart else State.REFUSED_BY_HOST
 
     async def _held_as(self, state: State, files: LoadedConfig, why: str) -> HeldEdit:
-        new, old = self._held.written(files.capture), self._held.written(self._running.loaded.capture)
+        new = self._held.written(files.capture)
+        old = self._held.written(self._running.loaded.capture)
         return await asyncio.to_thread(lambda: HeldEdit(state, new.edit_since(old), old.edit_since(new), why))
 
     def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
@@ -300,14 +302,16 @@ class LifeCycle:
         self.waived = verdict.reasons
         for reason in self.waived[:MAX_LOGGED]:
             log.event(f"Reload: accepted by the confirmation: {reason.text}")
-        previous, applied_at = self._running.loaded, self._reloader.applied_at
+        previous = self._running.loaded
+        applied_at = self._reloader.applied_at
         refused_step = await self._reloader.apply(loaded)
         if refused_step and self._may_undo(request, loaded):
             await self._reloader.go_back(previous, applied_at)
             undone = Verdict(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
             return await self._refuse(request, loaded, undone)
         await self._reloader.verify()
-        self.rejected, self.warnings = None, new_warnings(previous, loaded)
+        self.rejected = None
+        self.warnings = new_warnings(previous, loaded)
         return None
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:
@@ -334,7 +338,8 @@ class LifeCycle:
     async def _try(
         self, reload: Reload, seconds: float, files: LoadedConfig, verdict: Verdict
     ) -> TrialResult:
-        request, reloader = reload.request, self._reloader
+        request = reload.request
+        reloader = self._reloader
         shown = tuple(dict.fromkeys(effect for held in self._failed_in(files) for effect in held.effects))
         accepted = shown if request.accepts_shown else request.accepted
         on_trial = replace(await self._held_as(State.ON_TRIAL, files, INTERRUPTED), effects=shown)
@@ -360,7 +365,8 @@ class LifeCycle:
         return result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
-        trial, shared = self._create_trial(), request.shared
+        trial = self._create_trial()
+        shared = request.shared
         await trial.begin(() if shared is None else shared.had_quorum)
         if shared is not None and shared.recall_quorum is not None:
             await shared.recall_quorum(trial.with_quorum())

@@ -89,7 +89,8 @@ class SharedText:
         return set(judge(self._options, before, after, is_start=True).reasons)
 
     def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
-        names, texts = self.names_in(loaded), self._held.written(loaded.capture).texts
+        names = self.names_in(loaded)
+        texts = self._held.written(loaded.capture).texts
         for generation in self._generations.all():
             snapshot = None if generation.has_failed_trial else self._generations.texts(generation.number)
             saved = {} if snapshot is None else self._held.written(snapshot).texts
@@ -99,7 +100,8 @@ class SharedText:
 
     def _load_alone(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
         content = self._content
-        options, snapshot = self._options, self._with_further_files(files, names)
+        options = self._options
+        snapshot = self._with_further_files(files, names)
         inputs = snapshot.inputs
         if inputs is None or options.template is None or inputs.texts.keys().isdisjoint(names):
             snapshot = replace(snapshot, texts={**snapshot.texts, **dict.fromkeys(names, content)})
