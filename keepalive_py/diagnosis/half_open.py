@@ -15,7 +15,7 @@ from typing import Final
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Protocol
-from keepalive_py.sessions import kernel, proc
+from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 
 SAMPLE_SIZE: Final = 2000  # entries
@@ -30,8 +30,7 @@ Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, wi
 def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
     if dataplane == "ipvs":
-        with (thread_net() / kernel.CONNECTIONS).open() as lines:
-            sessions = list(proc.parse(islice(lines, SAMPLE_SIZE)))
+        sessions = list(kernel.read_ipvs(lambda lines: islice(lines, SAMPLE_SIZE), synced_too=copies_too))
     else:
         sessions, longest_copy = [], kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from pathlib import Path
 
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -24,7 +24,7 @@ from keepalive_py.net import Family
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.nftables import read_services
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS
-from keepalive_py.sessions.proc import Services, parse, parse_services
+from keepalive_py.sessions.proc import Services, parse, parse_services, parse_with_origin
 
 # Below `namespaces.thread_net`.
 CONNECTIONS, SERVICES = Path("ip_vs_conn"), Path("ip_vs")
@@ -92,10 +92,18 @@ def read() -> Iterator[Session]:
             yield from _tracked(balanced, () if balanced.only_nat else lines)
 
 
+def read_ipvs(shorten: Callable[[Iterable[str]], Iterable[str]], *, synced_too: bool) -> Iterator[Session]:
+    """Yield the sessions in those lines of IPVS's table that `shorten` leaves, with or without the ones that
+    `synced` yields. Raises OSError."""
+    with (namespaces.thread_net() / (CONNECTIONS if synced_too else ORIGINS)).open() as file:
+        lines = shorten(file)
+        yield from parse(lines) if synced_too else parse_with_origin(lines, "LOCAL")
+
+
 def synced() -> Iterator[Session]:
     """Yield the sessions of IPVS that `lvs_sync_daemon` has received from another node. Raises OSError."""
     with (namespaces.thread_net() / ORIGINS).open() as lines:
-        yield from parse(line.replace(" SYNC ", " ") for line in lines if " SYNC " in line)
+        yield from parse_with_origin(lines, "SYNC")
 
 
 def _are_tracked() -> bool:

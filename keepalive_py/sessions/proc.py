@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from ipaddress import ip_address
+from typing import Literal
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -54,6 +55,12 @@ def parse(lines: Iterable[str]) -> Iterator[Session]:
                 _address(words[5]), int(words[6], 16),
                 words[7], int(words[8]),
             )  # fmt: skip
+
+
+def parse_with_origin(lines: Iterable[str], origin: Literal["LOCAL", "SYNC"]) -> Iterator[Session]:
+    """Yield the sessions in the lines of `ip_vs_conn_sync` that began here, or those of other nodes."""
+    column = f" {origin} "
+    return parse(line.replace(column, " ") for line in lines if column in line or line.startswith("Pro "))
 
 
 @dataclass(slots=True)

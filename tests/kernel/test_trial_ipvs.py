@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 from lab.fullnat import VIP, Fullnat
 
+from keepalive_py.diagnosis.half_open import read_sample
 from keepalive_py.lab.daemons import KeepalivePy
-from keepalive_py.lab.namespace import link
+from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
 
 LIMIT = 120.0  # s for a command; this kernel is slow
@@ -102,6 +103,45 @@ def test_a_harmless_change_passes_and_a_wrong_method_is_undone(lab, tmp_path, me
         assert status == 1, output
         assert "clients do not get through by NAT" in output
         assert do_all_servers_answer(lab)
+
+
+@contextmanager
+def synced_backup(lab: Fullnat, directory: Path) -> Iterator[KeepalivePy]:
+    """A second node with DR, which gets no clients, but copies of the first node's connections."""
+    with closing(Namespace("backup")) as node:
+        link(lab.switch, "backup", node, "back")
+        lab.switch.ip("link set backup master bridge")
+        node.ip("addr add 10.2.0.2/24 dev back", "route add default via 10.2.0.254")
+        node.sysctl("net.ipv4.ip_forward", 1)
+        node.output(["ipvsadm", "--start-daemon", "backup", "--mcast-interface", "back"])
+        lab.node.output(["ipvsadm", "--start-daemon", "master", "--mcast-interface", "back"])
+        lab.node.sysctl("net.ipv4.vs.sync_threshold", "0 0")
+        directory.mkdir()
+        daemon = KeepalivePy(node, directory)
+        write(daemon, "DR")
+        daemon.start_and_wait()
+        try:
+            assert do_all_servers_answer(lab)
+            eventually(lambda: " SYNC " in node.proc_net("ip_vs_conn_sync"), within=LIMIT, what="a copy")
+            yield daemon
+        finally:
+            daemon.kill()
+
+
+def test_the_clients_of_the_master_prove_nothing_for_its_backup(lab, tmp_path):
+    with running(lab, tmp_path, "DR"), synced_backup(lab, tmp_path / "backup") as backup:
+        assert backup.namespace.call(read_sample, "ipvs") == []
+        assert lab.node.call(read_sample, "ipvs") != []
+
+        write(backup, "DR", "wrr")
+        status, output = run_trial(lab, backup, 6)
+        assert status == 0, output
+        assert "no client was seen to connect" in output
+
+        backup.config.write_text(backup.config.read_text().replace("10.99.0.1 80", "10.99.0.2 80"))
+        status, output = run_trial(lab, backup)
+        assert status == 1, output
+        assert "has clients, and the file turns it into" in output
 
 
 def test_a_threshold_that_fills_all_servers_is_undone(lab, tmp_path):

@@ -10,8 +10,7 @@ from typing import Final, TypeVar
 from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.kernel.codecs import conntrack
-from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.sessions import kernel, proc
+from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 
 __all__ = ["ConnectionReader"]
@@ -39,9 +38,12 @@ class ConnectionReader:
         self._members[_path_of(session)] = None
 
     def read(
-        self, services: ConfiguredServices, wanted: Collection[Member]
+        self, services: ConfiguredServices, wanted: Collection[Member], *, synced_too: bool = False
     ) -> Generator[tuple[Member, Session], None, None]:
-        """Blocks, in the network namespace of the table. Raises KeepaliveError, OSError."""
+        """Blocks, in the network namespace of the table. Raises KeepaliveError, OSError.
+
+        `synced_too` includes the copies of `lvs_sync_daemon`. They tell a backup who its clients would be,
+        but not whether it could serve them."""
         members = self._members = {}
 
         def find_member(flow: conntrack.Flow | Session) -> Member | None:
@@ -52,11 +54,10 @@ class ConnectionReader:
             return members[path]
 
         if self._dataplane == "ipvs":
-            with (thread_net() / kernel.CONNECTIONS).open() as lines:
-                for session in proc.parse(self._within_limits(lines)):
-                    # An entry without the client's port is a template of persistence.
-                    if session.client_port and (member := find_member(session)):
-                        yield member, session
+            for session in kernel.read_ipvs(self._within_limits, synced_too=synced_too):
+                # An entry without the client's port is a template of persistence.
+                if session.client_port and (member := find_member(session)):
+                    yield member, session
             return
         longest_copy = kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:

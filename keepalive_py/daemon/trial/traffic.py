@@ -65,7 +65,8 @@ class Traffic:
         flows = {"ANSWERED": Counter[ServiceKey](), "UNANSWERED": Counter[ServiceKey]()}
 
         def read() -> None:
-            for member, session in self._reader.read(services, services.members(services.blocks)):
+            members = services.members(services.blocks)
+            for member, session in self._reader.read(services, members, synced_too=True):
                 if session.state not in UNPROVEN:
                     addresses = clients.setdefault(member, [])
                     addresses.append(session.client)

@@ -292,7 +292,7 @@ async def node(virtual_clock, monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", at_once)
     monkeypatch.setattr(disk, "run_reader", at_once)
     monkeypatch.setattr(traffic, "timed_in_thread", at_no_cost)
-    monkeypatch.setattr(traffic.ConnectionReader, "read", lambda *_: (row for row in ()))
+    monkeypatch.setattr(traffic.ConnectionReader, "read", lambda *_, **__: (row for row in ()))
     monkeypatch.setattr(traffic, "probe_servers", node.probe_servers)
     return node
 

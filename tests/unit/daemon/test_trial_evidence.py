@@ -36,7 +36,7 @@ def session(state, client_port=1, port=80):
 def kernel(monkeypatch):
     kernel = SimpleNamespace(sessions=[], error=None, now=0.0)
 
-    def read(_reader, services, wanted):
+    def read(_reader, services, wanted, **_):
         if kernel.error:
             raise kernel.error
         for session in kernel.sessions:
@@ -76,9 +76,11 @@ async def test_only_handshakes_after_the_first_sample_count_even_across_a_failed
 def test_a_quiet_service_is_found_behind_a_crowd_or_the_reading_is_partial(
     tmp_path, monkeypatch, seconds, found
 ):
-    lines = [f"TCP 0A000001 0400 C0000201 {port:04X} 0A000002 0050 ESTABLISHED 9\n" for port in (22, 80)]
-    (tmp_path / "ip_vs_conn").write_text(lines[0] * 5000 + lines[1])
-    monkeypatch.setattr(connections, "thread_net", lambda: tmp_path)
+    lines = [
+        f"TCP 0A000001 0400 C0000201 {port:04X} 0A000002 0050 ESTABLISHED LOCAL 9\n" for port in (22, 80)
+    ]
+    (tmp_path / "ip_vs_conn_sync").write_text(lines[0] * 5000 + lines[1])
+    monkeypatch.setattr(connections.kernel.namespaces, "thread_net", lambda: tmp_path)
     monkeypatch.setattr(connections, "MAX_READING_TIME", seconds)
     reader = connections.ConnectionReader("ipvs")
     assert [len(list(reader.read(SERVICES, {WEB}))) for _ in found] == found
