@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, Final
 
-from keepalive_py.cli.client import Client, asking, control_argument
+from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.config.versions import timestamp
 from keepalive_py.cli.commands.daemon.version_preview import ask_before_removals, fetch_preview, preview_lines
@@ -107,6 +107,9 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
         return 0 if args.no_wait else wait_taken(client, version, quiet=args.json)
     except KeyboardInterrupt:
         fail("the rollout goes on; `keepalive-ctl cluster config undo` stops it")
+        raise
+    except NotAnswered:
+        fail("the rollout goes on, also after a restart of the daemon; see `keepalive-ctl cluster status`")
         raise
 
 
@@ -205,6 +208,8 @@ def explain_successor(client: Client, version: Json, newest: Json, *, quiet: boo
     headline = f"version {version['number']} has failed, and version {newest['number']} is {newest['reason']}"
     print_failure(headline, failure)
     print(f"  hint: `cluster config put --version {version['number']}` tries it again", file=sys.stderr)
+    if not quiet:
+        print(f"version {newest['number']} replaces it: {newest['reason']}", flush=True)
     wait_taken(client, newest, quiet=quiet)
     return 1
 
